@@ -408,14 +408,17 @@ impl Node {
         text
     }
 
-    /// Runs a listing verb with the JSON formatter and returns its rows; none where the node does not reply.
+    /// Runs a listing verb with the JSON formatter and returns its rows; none where the node does not reply. A node
+    /// without a majority gives the rows that it knows.
     pub fn ctl_rows(&self, arguments: &[&str]) -> Option<Vec<Value>> {
         let output = self.ctl(&[arguments, &["--formatter", "json"]].concat());
-        if !output.status.success() {
+        let is_stale = String::from_utf8_lossy(&output.stderr).contains("the listing may be out of date");
+        if !output.status.success() && !is_stale {
             return None;
         }
         match serde_json::from_slice(&output.stdout).ok()? {
             Value::Array(rows) => Some(rows),
+            _ if is_stale => Some(Vec::new()),
             row => Some(vec![row]),
         }
     }

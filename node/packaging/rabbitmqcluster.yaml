@@ -14,8 +14,6 @@ spec:
   rabbitmq:
     additionalConfig: |
       default_queue_type = quorum
-      # A majority of the replicas, so that a first pod that has lost its volume forms no second cluster.
-      cluster_formation.k8s.min_pods = 2
       # The operator's stop hook runs a plain drain. With this key, the other pods keep messages for a pod that restarts.
       shutdown.drain_announces_restart = true
   affinity:

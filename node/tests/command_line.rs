@@ -168,9 +168,9 @@ fn a_password_is_hashed_with_a_new_salt_each_time() {
 }
 
 #[test]
-fn a_dry_run_checks_the_arguments_and_asks_nobody() {
-    assert_eq!(warren(&["ctl", "--dry-run", "delete_user", "a"]).code, Some(0));
-    assert_eq!(warren(&["ctl", "--dry-run", "delete_user"]).code, Some(64));
+fn validation_checks_the_arguments_and_asks_nobody() {
+    assert_eq!(warren(&["ctl", "--validate", "delete_user", "a"]).code, Some(0));
+    assert_eq!(warren(&["ctl", "--validate", "delete_user"]).code, Some(64));
 }
 
 #[test]
@@ -295,9 +295,13 @@ fn verbs_that_begin_so_are_listed_for_shells() {
 }
 
 #[test]
-fn a_dry_run_checks_the_arguments_and_does_nothing() {
-    assert_eq!(warren(&["ctl", "delete_user", "nobody", "--dry-run"]).code, Some(0));
-    assert_eq!(warren(&["ctl", "delete_user", "--dry-run"]).code, Some(64));
+fn a_dry_run_needs_a_node_and_a_command_that_has_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let absent = ["ctl", "--data-dir", directory.path().to_str().unwrap(), "-n", "no@localhost"];
+    for option in ["--dry-run", "--preview"] {
+        assert_eq!(warren(&[&absent[..], &["delete_user", "nobody", option]].concat()).code, Some(69));
+        assert_eq!(warren(&[&absent[..], &["stop_app", option]].concat()).code, Some(64));
+    }
 }
 
 #[test]
@@ -381,21 +385,15 @@ fn a_first_boot_on_the_data_of_rabbitmq_is_refused_and_changes_nothing() {
 fn a_file_with_wrong_definitions_keeps_a_node_from_starting_and_leaves_nothing_behind() {
     let directory = tempfile::tempdir().unwrap();
     let definitions = write(directory.path(), "definitions.json", "{\"users\": [");
-    for more in ["", "definitions.skip_if_unchanged = true\n"] {
-        let config = write(
-            directory.path(),
-            "w.conf",
-            &format!(
-                "load_definitions = {definitions}\nlisteners.tcp = none\npeer.ip = 127.0.0.1\npeer.port = 25999\n{more}"
-            ),
-        );
-        let data = directory.path().join("data");
-        let ran =
-            warren(&["server", "--config", &config, "--data-dir", data.to_str().unwrap(), "--node", "w@localhost"]);
-        assert_eq!(ran.code, Some(78), "{}{}", ran.stdout, ran.stderr);
-        assert!(ran.stdout.contains("definitions.json"), "{}", ran.stdout);
-        assert!(!data.join("w@localhost/metadata").exists());
-    }
+    let text =
+        format!("load_definitions = {definitions}\nlisteners.tcp = none\npeer.ip = 127.0.0.1\npeer.port = 25999\n");
+    let config = write(directory.path(), "w.conf", &text);
+    let data = directory.path().join("data");
+    let ran = warren(&["server", "--config", &config, "--data-dir", data.to_str().unwrap(), "--node", "w@localhost"]);
+    assert_eq!(ran.code, Some(78), "{}{}", ran.stdout, ran.stderr);
+    assert!(ran.stdout.contains("definitions.json"), "{}", ran.stdout);
+    assert!(!data.join("w@localhost/metadata").exists());
+
     let config = write(directory.path(), "x.conf", "load_definitions = /nonexistent.json\n");
     assert_eq!(warren(&["ctl", "check_config", &config]).code, Some(78));
 }
@@ -449,7 +447,7 @@ fn a_command_without_its_tool_is_suggested_with_it() {
 }
 
 #[test]
-fn a_dry_run_checks_values_without_a_node() {
+fn validation_checks_values_without_a_node() {
     for (command, good, bad) in [
         ("set_policy p .*", r#"{"max-length": 1}"#, "{"),
         ("set_policy p .*", r#"{"ha-mode": "all"}"#, r#"{"max-lenght": 1}"#),
@@ -461,14 +459,14 @@ fn a_dry_run_checks_values_without_a_node() {
         ("set_permissions ada .* .*", ".*", "("),
         ("set_disk_free_limit", "1GB", "plenty"),
     ] {
-        let words: Vec<&str> = ["ctl", "--dry-run"].into_iter().chain(command.split(' ')).collect();
+        let words: Vec<&str> = ["ctl", "--validate"].into_iter().chain(command.split(' ')).collect();
         let passes = |value: &str| warren(&[&words[..], &[value]].concat()).code == Some(0);
         assert_eq!([passes(good), passes(bad)], [true, false], "{command}");
     }
 }
 
 #[test]
-fn a_dry_run_of_an_import_refuses_what_no_cluster_would_take() {
+fn validation_of_an_import_refuses_what_no_cluster_would_take() {
     let directory = tempfile::tempdir().unwrap();
     for (text, code) in [
         (r#"{"queues": ["#, 65),
@@ -476,7 +474,7 @@ fn a_dry_run_of_an_import_refuses_what_no_cluster_would_take() {
         (r#"{"queues": [{"vhost": "shop", "name": "q", "durable": false}]}"#, 0),
         (r#"{"permissions": [{"vhost": "shop", "user": "ada"}]}"#, 0),
     ] {
-        let ran = warren(&["ctl", "import_definitions", &write(directory.path(), "d.json", text), "--dry-run"]);
+        let ran = warren(&["ctl", "import_definitions", &write(directory.path(), "d.json", text), "--validate"]);
         assert_eq!(ran.code, Some(code), "{text}: {}", ran.stderr);
     }
 }

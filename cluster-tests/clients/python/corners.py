@@ -65,16 +65,18 @@ def passive_declares(run, connection):
 
 
 def deletes_if_empty(run, connection):
-    """Empty is a queue without ready messages."""
+    """A queue is not empty while a client has one of its messages."""
     queue = run.name_of("empty")
     channel = connection.channel()
     channel.confirm_delivery()
     channel.queue_declare(queue, durable=True)
     channel.basic_publish("", queue, b"x")
     closes(run, "if-empty with a message", connection, lambda other: other.queue_delete(queue, if_empty=True), 406)
-    run.check("the message is there", channel.basic_get(queue)[0] is not None)
-    deleted = channel.queue_delete(queue, if_empty=True).method.message_count
-    run.equal("if-empty with a message that a client has", deleted, 0)
+    delivery = channel.basic_get(queue)[0]
+    run.check("the message is there", delivery is not None)
+    closes(run, "if-empty with a message that a client has", connection, lambda other: other.queue_delete(queue, if_empty=True), 406)
+    channel.basic_ack(delivery.delivery_tag)
+    run.equal("if-empty once that is acknowledged", channel.queue_delete(queue, if_empty=True).method.message_count, 0)
 
 
 def system_exchanges_stay(run, connection):

@@ -150,17 +150,15 @@ fn a_node_is_not_forgotten_where_that_would_lose_something_or_cannot_be_known() 
     let shared = ["shared".to_owned()];
     runtime().block_on(amqp::declare_filled(&cluster[2], &only, 1));
     runtime().block_on(amqp::declare_filled(&cluster[2], &shared, 3));
+    let lost = "queue 'only' in vhost '/' would be deleted";
     cluster[2].stop(Stop::Kill);
     wait_for("the node to be seen as down", SOON, || {
         let (code, why) = forget(&cluster[0], &[gone]);
-        assert_eq!(code, 69, "{why}");
-        (!why.contains("rabbit_still_running"))
-            .then(|| assert!(why.contains("queue 'only' in vhost '/': last_node"), "{why}"))
+        (!why.contains("rabbit_still_running")).then(|| assert!(code == 65 && why.contains(lost), "{code}: {why}"))
     });
     assert_eq!(members_of_cluster(&cluster[0]).expect("the node answers"), names, "it is in the cluster still");
-    wait_settled(&cluster[0], "shared", 2);
-    // Done again, it goes on where it was.
-    refused(&cluster[1], &[gone], 69, "queue 'only' in vhost '/': last_node");
+    assert_eq!(cluster[0].ctl_rows(&["quorum_status", "shared"]).expect("the verb succeeds").len(), 3);
+    refused(&cluster[1], &[gone], 65, lost);
     cluster[0].ctl_ok(&["delete_queue", "only"]);
 
     // Alone, a node can neither remove anything nor promise that it will be.
@@ -229,7 +227,7 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
     wait_for("only the exclusive queue to go", SOON, || {
         (names(&cluster[0]) == ["classic", "held", "near", "transient"]).then_some(())
     });
-    cluster[0].ctl_ok(&["forget_cluster_node", &gone]);
+    cluster[0].ctl_ok(&["forget_cluster_node", &gone, "--force"]);
     for node in &cluster[..2] {
         wait_for("only the other queues to be there", SOON, || (names(node) == ["held", "near"]).then_some(()));
         let bindings = node.ctl_rows(&["list_bindings"]).expect("the verb succeeds");

@@ -209,9 +209,17 @@ fn a_node_joins_a_cluster_and_gives_up_what_it_had() {
     let (code, why) = refused(&cluster[1], &["join_cluster", "nobody@localhost:1"]);
     assert!(code == 69 && why.contains("is unreachable"), "{code}: {why}");
     assert_eq!(refused(&cluster[1], &["join_cluster", "--ram", &seed]).0, 64);
+    for options in [&["--dry-run"][..], &[]] {
+        let (code, why) = refused(&cluster[1], &[&["join_cluster", &seed], options].concat());
+        assert!(
+            code == 65 && why.contains("'lost' in vhost '/' would be deleted with its 1 messages"),
+            "{code}: {why}"
+        );
+    }
+    cluster[1].ctl_ok(&["join_cluster", &seed, "--force", "--dry-run"]);
     assert_eq!(vhosts(&cluster[1]), ["/", "of1"]);
 
-    cluster[1].ctl_ok(&["join_cluster", &seed]);
+    cluster[1].ctl_ok(&["join_cluster", &seed, "--force"]);
     wait_cluster(&[&cluster[0], &cluster[1]]);
     assert_eq!(cluster[1].pid(), pid);
     for node in &cluster[..2] {

@@ -134,6 +134,7 @@ fn consul_lets_the_only_node_form_a_new_cluster_after_a_reset() {
     let _consul = Server::start(Command::new("consul").args(arguments), port);
 
     let setup = Setup::new().line("cluster_formation.peer_discovery_backend = consul");
+    let setup = setup.line("cluster_formation.target_cluster_size_hint = 1");
     let mut cluster = setup.line(&format!("cluster_formation.consul.port = {port}")).start(1);
     reset_only_node(&mut cluster[0]);
 }
@@ -204,6 +205,7 @@ fn etcd_takes_a_user_name_before_and_after_its_authentication_is_enabled() {
 
     let cluster = Setup::new()
         .line("cluster_formation.peer_discovery_backend = etcd")
+        .line("cluster_formation.target_cluster_size_hint = 1")
         .line(&format!("cluster_formation.etcd.endpoints.1 = 127.0.0.1:{port}"))
         .line("cluster_formation.etcd.username = root\ncluster_formation.etcd.password = letmein")
         .start(1);
@@ -261,6 +263,7 @@ fn etcd_takes_client_certificates_and_gets_its_founder_key_back_when_it_is_rebui
     let password = "cluster_formation.etcd.username = root\ncluster_formation.etcd.password = letmein\n";
     let mut cluster = Setup::new()
         .line("cluster_formation.peer_discovery_backend = etcd")
+        .line("cluster_formation.target_cluster_size_hint = 1")
         .line(&format!("cluster_formation.etcd.endpoints.1 = 127.0.0.1:{port}"))
         .lay_out(2);
     cluster[0].configure(|text| text + &certificate("client") + password);

@@ -185,9 +185,9 @@ fn a_queue_whose_majority_is_lost_is_reduced_to_the_member_that_is_left() {
     let left = on[0];
     let reduce = |node: &Node| node.ctl_rows(&["force_shrink", "--queue-pattern", "^reduced$", "--i-accept-data-loss"]);
 
-    let refused = reduce(&cluster[left]).expect("it answers");
-    let why = refused[0]["result"].as_str().unwrap_or_default();
-    assert!(refused.len() == 1 && why.contains("has a leader"), "{refused:?}");
+    let refused = cluster[left].ctl(&["force_shrink", "--queue-pattern", "^reduced$", "--i-accept-data-loss"]);
+    let rows = String::from_utf8_lossy(&refused.stdout);
+    assert!(refused.status.code() == Some(69) && rows.matches("has a leader").count() == 1, "{refused:?}");
     assert_eq!(cluster[left].ctl(&["force_shrink"]).status.code(), Some(65), "not without saying so");
     for gone in &on[1..] {
         cluster[*gone].stop(Stop::Kill);

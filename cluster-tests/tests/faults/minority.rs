@@ -92,6 +92,11 @@ fn without_a_majority_changes_fail_in_bounded_time_and_leave_nothing_half_done()
     assert_eq!(told["metadata_leader"], Value::Null);
     assert_eq!(told["disk_nodes"].as_array().map(Vec::len), Some(3));
     assert!(queue_names(&cluster[left]).contains(&"local".to_owned()));
+    let listed = cluster[left].ctl(&["list_queues", "name"]);
+    assert!(
+        listed.status.code() == Some(75) && String::from_utf8_lossy(&listed.stdout).contains("local"),
+        "{listed:?}"
+    );
     let before = last_index(&cluster[left]).expect("the node answers");
     assert_eq!(cluster[left].ctl(&["add_user", "later", "secret"]).status.code(), Some(75));
     assert_eq!(last_index(&cluster[left]), Some(before), "a leader that is none has appended something");

@@ -37,7 +37,7 @@ fn export(node: &Node) -> Value {
 }
 
 fn import(node: &Node, file: &Path) -> String {
-    let output = node.ctl(&["import_definitions", file.to_str().unwrap()]);
+    let output = node.ctl(&["import_definitions", file.to_str().unwrap(), "--allow-skips"]);
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{}: {errors}", output.status);
     assert!(String::from_utf8_lossy(&output.stdout).contains("Successfully imported definitions"));
@@ -239,7 +239,7 @@ fn fails(cluster: &Cluster, document: &Value, code: i32, named: &str) {
 }
 
 #[test]
-fn what_is_wrong_is_named_and_a_document_that_is_no_document_changes_nothing() {
+fn what_is_wrong_is_named_and_changes_nothing() {
     let cluster = Cluster::shared(1);
     let node = &cluster[0];
     let before = settled(&export(node));
@@ -276,11 +276,13 @@ fn what_is_wrong_is_named_and_a_document_that_is_no_document_changes_nothing() {
     ] {
         fails(&cluster, &object, 69, named);
     }
-    // Of many in one command, the one at fault is named, and those before it are there.
+    // Of many in one command, the one at fault is named.
     let many: Vec<Value> =
         (0..40).map(|n| json!({"name": format!("q{n:02}"), "vhost": if n == 23 { "gone" } else { "/" }})).collect();
     fails(&cluster, &json!({"queues": many}), 69, "queue 'q23' in virtual host 'gone'");
-    assert_eq!(node.ctl_rows(&["list_queues", "name"]).unwrap().len(), 23);
+    let astray = json!({"vhost": "/", "source": "amq.direct", "destination": "absent", "destination_type": "queue"});
+    fails(&cluster, &json!({"users": user, "bindings": [astray]}), 65, "what it leads to does not exist");
+    assert_eq!(settled(&export(node)), before);
 }
 
 /// As real brokers and people write them.
@@ -344,7 +346,7 @@ fn a_blank_node_that_loads_definitions_has_no_default_user_and_skips_those_that_
     let file = directory.path().join("boot.json");
     let mut boot = document();
     std::fs::write(&file, boot.to_string()).unwrap();
-    let mut cluster = boot_with(&file, "definitions.skip_if_unchanged = true").start(1);
+    let mut cluster = boot_with(&file, "").start(1);
     let users: Vec<Value> = cluster[0].ctl_rows(&["list_users"]).unwrap();
     assert_eq!(users, [json!({"user": "app", "tags": ["monitoring", "custom"]})]);
     let vhosts = cluster[0].ctl_rows(&["list_vhosts", "name"]).unwrap();
@@ -352,16 +354,16 @@ fn a_blank_node_that_loads_definitions_has_no_default_user_and_skips_those_that_
     assert!(logs_in(&cluster[0], "app", "secret", "v/1"));
     // The note of the import is nobody's business.
     let parameters = cluster[0].ctl_rows(&["list_global_parameters"]).unwrap();
-    assert!(!parameters.iter().any(|p| p["name"] == "imported_definition_hash_value"), "{parameters:?}");
-    cluster[0].ctl_ok(&["-p", "v/1", "delete_queue", "typed"]);
+    assert!(!parameters.iter().any(|p| p["name"].as_str().unwrap().contains("definition")), "{parameters:?}");
+    cluster[0].ctl_ok(&["-p", "v/1", "delete_queue", "by default"]);
     let queues = |cluster: &Cluster| {
         let rows = cluster[0].ctl_rows(&["-p", "v/1", "list_queues", "name"]).unwrap();
         rows.iter().map(|row| row["name"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
     cluster[0].stop(Stop::Terminate);
     cluster.restart(0);
-    assert_eq!(queues(&cluster), ["by default"], "what is known is left alone");
-    boot["queues"][0]["arguments"] = json!({"x-queue-mode": "lazy"});
+    assert_eq!(queues(&cluster), ["typed"], "only a transient queue comes back");
+    boot["queues"][1]["arguments"] = json!({"x-delivery-limit": 5});
     std::fs::write(&file, boot.to_string()).unwrap();
     cluster[0].stop(Stop::Terminate);
     cluster.restart(0);
@@ -389,19 +391,6 @@ fn nodes_of_a_new_cluster_load_the_same_definitions_at_the_same_time() {
         });
         assert_eq!(list(&export(node), "users").len(), 1);
     }
-}
-
-#[test]
-fn a_node_does_not_serve_where_its_definitions_cannot_be_imported() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("boot.json");
-    std::fs::write(&file, json!({"permissions": [{"user": "ghost", "vhost": "v"}]}).to_string()).unwrap();
-    let mut cluster = boot_with(&file, "").lay_out(1);
-    cluster[0].start();
-    let status = wait_for("the node to end", SOON, || cluster[0].exited());
-    assert_eq!(status.code(), Some(78));
-    let log = cluster[0].log();
-    assert!(log.contains("ghost") && !log.contains(" started"), "{log}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod broker_model;
 mod definitions;
 mod metadata_tree;
+mod plans;
 mod policies;
 mod routing;
 mod visibility;

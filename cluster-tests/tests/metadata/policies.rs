@@ -112,8 +112,9 @@ fn a_policy_set_while_a_queue_has_no_leader_applies_once_it_has_one() {
     }
     // Three nodes of five can still change the metadata; one member of three cannot change the queue.
     let elsewhere = (0..5).find(|node| !members.contains(node)).expect("five nodes");
-    cluster[elsewhere].ctl_ok(&["set_policy", "limit", "away", r#"{"delivery-limit": 2}"#]);
-    cluster[elsewhere].ctl_ok(&["set_operator_policy", "cap", "away", r#"{"delivery-limit": 1}"#]);
+    // The queue cannot say whether its messages have passed the limit.
+    cluster[elsewhere].ctl_ok(&["set_policy", "limit", "away", r#"{"delivery-limit": 2}"#, "--force"]);
+    cluster[elsewhere].ctl_ok(&["set_operator_policy", "cap", "away", r#"{"delivery-limit": 1}"#, "--force"]);
     for member in &members[..2] {
         cluster.restart(*member);
     }

@@ -35,7 +35,7 @@ fn a_replica_that_its_queue_needs_is_removed_only_by_force() {
         assert!(stderr(&refused).contains("w3@localhost does not reply"), "{refused:?}");
     }
     let shrunk = cluster[0].ctl(&["shrink", needed]);
-    assert!(shrunk.status.success() && stderr(&shrunk).contains("failed for 1 of 1 queues"), "{shrunk:?}");
+    assert!(shrunk.status.code() == Some(69) && stderr(&shrunk).contains("failed for 1 of 1 queues"), "{shrunk:?}");
     place_order(&cluster[0]);
 
     let forced = cluster[0].ctl_rows(&["shrink", needed, "--force"]).unwrap();
@@ -68,7 +68,7 @@ fn a_stop_hook_waits_beside_a_drained_node_until_all_nodes_stop() {
 
 #[test]
 fn commands_that_remove_a_node_or_its_data_name_its_durable_queues() {
-    let mut cluster = Cluster::start(3);
+    let cluster = Cluster::start(3);
     for (node, queue) in cluster.iter().zip(["first", "second", "third"]) {
         amqp::with_channel(node, async |channel| amqp::try_declare(&channel, queue, &[]).await.unwrap());
     }
@@ -78,9 +78,16 @@ fn commands_that_remove_a_node_or_its_data_name_its_durable_queues() {
         assert!(said.contains(&format!("queue '{queue}' in vhost '/' {verb} deleted")), "{said}");
     };
 
-    names_only(cluster[0].ctl(&["forget_cluster_node", "w3@localhost", "--dry-run"]), "third", "would be");
-    cluster[2].stop(Stop::Kill);
-    names_only(cluster[0].ctl(&["forget_cluster_node", "w3@localhost"]), "third", "was");
+    let forget = |options: &[&str]| cluster[0].ctl(&[&["forget_cluster_node", "w3@localhost"], options].concat());
+    let running = forget(&["--dry-run"]);
+    assert!(running.status.code() == Some(69) && stderr(&running).contains("'third'"), "{running:?}");
+    cluster[2].ctl_ok(&["stop_app"]);
+    for options in [&["--dry-run"][..], &[]] {
+        let refused = forget(options);
+        assert!(refused.status.code() == Some(65) && stderr(&refused).contains("'third'"), "{refused:?}");
+    }
+    names_only(forget(&["--dry-run", "--force"]), "third", "would be");
+    names_only(forget(&["--force"]), "third", "was");
 
     cluster[1].ctl_ok(&["stop_app"]);
     names_only(cluster[1].ctl(&["reset"]), "second", "was");

@@ -201,7 +201,7 @@ fn grant(user: &str, vhost: &str, read: &str) -> Value {
     json!({"user": user, "vhost": vhost, "configure": "", "write": "", "read": read})
 }
 
-/// Definitions that stop a boot: a line of the new configuration, the document, and words of the refusal. The cluster
+/// Definitions that a boot would skip: a line of the new configuration, the document, and words of the refusal. The cluster
 /// has the virtual host `full`, whose only permitted queue is `old`.
 fn bad_definitions() -> Vec<(&'static str, Value, &'static str)> {
     let policy = json!({"vhost": "/", "name": "p", "pattern": "", "definition": {"max-lenght": 1}});
@@ -269,10 +269,8 @@ fn definitions_are_checked_against_the_cluster_and_the_new_configuration() {
     node.ctl_ok(&["rolling_restart", "--accept-pause"]);
     assert_eq!((boots(&cluster), vhosts()), (vec![2], 3));
 
-    // Definitions that a boot would skip cannot stop it.
+    // A boot does not apply again what has not changed.
     node.ctl_ok(&["delete_user", "guest"]);
-    assert_fails(node, &["--accept-pause"], 69, "the user does not exist");
-    add_line(node, "definitions.skip_if_unchanged = true");
     node.ctl_ok(&["rolling_restart", "--accept-pause", "--dry-run"]);
 }
 

@@ -119,7 +119,7 @@ fn queues_exchanges_channels_and_consumers_are_limited() {
         cluster[0].ctl(&["import_definitions", file.to_str().unwrap()])
     };
     assert!(import("eighth").status.success(), "it is there already");
-    assert!(import("amq.other").status.success(), "it is left out");
+    assert!(String::from_utf8_lossy(&import("amq.other").stderr).contains("left out"), "it needs no room");
     let refused = import("ninth");
     assert_eq!(refused.status.code(), Some(69), "{refused:?}");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("limit of 8"), "{refused:?}");

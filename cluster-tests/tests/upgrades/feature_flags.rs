@@ -233,7 +233,7 @@ fn a_flag_is_enabled_on_all_nodes_that_can_have_it_or_on_none() {
     assert_eq!(rehearsed, format!("name\tnode\tcallbacks\n{rows}"));
     let refused_then = cluster[0].ctl(&["enable_feature_flag", "--dry-run", "of_two"]);
     let why = String::from_utf8_lossy(&refused_then.stderr).into_owned();
-    assert!(refused_then.status.success() && why.contains("would be refused") && why.contains("w3@localhost"), "{why}");
+    assert!(!refused_then.status.success() && why.contains("w3@localhost"), "{why}");
     assert!(cluster.iter().all(|node| ran(node).is_empty() && state(node, "c") == "disabled"));
 
     enable(&cluster[1], "c").status.success().then_some(()).expect("c is enabled");

@@ -152,7 +152,7 @@ impl Node {
         self.state().binary = Some(binary.to_owned());
     }
 
-    fn is_rabbitmq(&self) -> bool {
+    pub(crate) fn is_rabbitmq(&self) -> bool {
         self.settings.program == Program::RabbitMq
     }
 
@@ -308,8 +308,9 @@ impl Node {
     /// The same for a command that must succeed. Returns what it printed.
     pub async fn run(&self, tool: &str, arguments: &[&str], limit: Duration) -> io::Result<Vec<u8>> {
         let output = self.tool(tool, arguments, limit).await?;
-        if !output.status.success() {
-            let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        // The checkers also judge what a node without a majority lists.
+        if !output.status.success() && !text.contains("the listing may be out of date") {
             return Err(io::Error::other(format!("{tool} {arguments:?} on {}: {text}", self.name)));
         }
         Ok(output.stdout)

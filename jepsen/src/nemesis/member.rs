@@ -171,7 +171,12 @@ async fn forget(action: &Action, held: &Held, membership: &mut Membership) -> Re
 async fn forgotten(field: &Field, index: NodeIndex, responds: &mut Vec<Value>) -> bool {
     let Some(other) = other(field, index) else { return false };
     field.context.note("forgetting", json!({"node": index}));
-    let (code, reply) = ask(other, "ctl", &["forget_cluster_node", field.node(index).name()]).await;
+    let name = field.node(index).name();
+    let (mut code, mut reply) = ask(other, "ctl", &["forget_cluster_node", name]).await;
+    // The node's unreplicated queues go with it. The previous release does not ask for the option, and refuses it.
+    if reply.to_string().contains("needs --force") {
+        (code, reply) = ask(other, "ctl", &["forget_cluster_node", name, "--force"]).await;
+    }
     // The reply to an earlier attempt may have been lost.
     let is_out = code == Some(0) || reply.to_string().contains("not_a_cluster_node");
     responds.push(reply);

@@ -385,8 +385,12 @@ pub(crate) async fn stop_clients(context: &Context, mut clients: JoinSet<()>) {
 async fn import(context: &Context, definitions: &Value) -> Result<(), Failure> {
     let file = context.directory.join("definitions.json");
     std::fs::write(&file, definitions.to_string())?;
-    let imported =
-        context.cluster.node(0).run("ctl", &["import_definitions", &file.to_string_lossy()], IMPORT_LIMIT).await;
+    let file = file.to_string_lossy();
+    let mut arguments = vec!["import_definitions", &file];
+    // An export may have settings of plugins that Warren lacks. Other programs skip them unasked.
+    let is_current = context.options.old_bin.is_none() && !context.cluster.node(0).is_rabbitmq();
+    arguments.extend(is_current.then_some("--allow-skips"));
+    let imported = context.cluster.node(0).run("ctl", &arguments, IMPORT_LIMIT).await;
     imported.map(drop).map_err(|error| Failure::Arguments(format!("--definitions: {error}")))
 }
 

@@ -10,6 +10,9 @@ use crate::records::{ApplyTo, Definition, Hold, OperatorPolicy, Policy, QueueKin
 
 const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
 
+const DEAD_LETTER_EXCHANGE: &str = "dead-letter-exchange";
+const DEAD_LETTER_STRATEGY: &str = "dead-letter-strategy";
+
 /// Keys that classic queues do not support. A policy with one of them does not apply to any.
 const NOT_FOR_CLASSIC: &[&str] = &[
     "max-age",
@@ -61,6 +64,8 @@ pub struct Policies {
 #[derive(Debug)]
 struct PolicyView {
     record: Arc<Stored<Policy>>,
+    /// The record with only the keys of its dead-letter route, if it has one.
+    route: Option<Arc<Stored<Policy>>>,
     pattern: ResourcePattern,
     classic: bool,
     quorum: bool,
@@ -78,6 +83,11 @@ pub struct Applied {
 }
 
 impl Applied {
+    /// The names of the policy and the operator policy.
+    pub fn names(&self) -> [Option<&str>; 2] {
+        [&self.policy, &self.operator_policy].map(|policy| policy.as_ref().map(|policy| &*policy.name))
+    }
+
     /// What the policy sets.
     pub fn definition(&self) -> Option<&Definition> {
         self.policy.as_ref().map(|policy| &policy.definition)
@@ -95,7 +105,7 @@ impl PolicyView {
         let mirrors = record.definition.keys().any(|key| key.starts_with("ha-"));
         // As in RabbitMQ, a policy with `at-least-once` is for quorum queues. Its length limit and overflow must not reach
         // the classic queues that its pattern matches.
-        let is_at_least_once = record.definition.get("dead-letter-strategy").is_some_and(|to| to == "at-least-once");
+        let is_at_least_once = record.definition.get(DEAD_LETTER_STRATEGY).is_some_and(|to| to == "at-least-once");
         let (classic, quorum, exchanges) = match record.apply_to {
             ApplyTo::All => (true, true, true),
             ApplyTo::Queues => (true, true, false),
@@ -104,7 +114,16 @@ impl PolicyView {
             ApplyTo::Exchanges => (false, false, true),
             ApplyTo::Streams | ApplyTo::Qos0Queues | ApplyTo::Other(_) => (false, false, false),
         };
+        let route = record.definition.get(DEAD_LETTER_EXCHANGE).is_some_and(Value::is_string).then(|| {
+            let mut route = record.clone();
+            route.record.definition.retain(|key, _| match key.as_str() {
+                DEAD_LETTER_STRATEGY => !is_at_least_once,
+                key => [DEAD_LETTER_EXCHANGE, "dead-letter-routing-key"].contains(&key),
+            });
+            Arc::new(route)
+        });
         PolicyView {
+            route,
             // Unlike in permissions, an empty expression is one that matches everything.
             pattern: match record.pattern.as_str() {
                 "" => ResourcePattern::Everything,
@@ -118,6 +137,15 @@ impl PolicyView {
             exchanges,
             record: Arc::new(record),
         }
+    }
+
+    /// Whether its `apply-to` includes this type of queue, and the type has dead letters.
+    fn names_type(&self, kind: QueueKind) -> bool {
+        matches!(
+            (kind, &self.record.apply_to),
+            (QueueKind::Classic, ApplyTo::All | ApplyTo::Queues | ApplyTo::ClassicQueues)
+                | (QueueKind::Quorum, ApplyTo::All | ApplyTo::Queues | ApplyTo::QuorumQueues)
+        )
     }
 
     fn is_for(&self, name: &str, kind: QueueKind) -> bool {
@@ -135,10 +163,28 @@ impl PolicyView {
 
 impl Policies {
     /// What applies to a queue: of the policies that match its name and type, and that its type supports as a whole,
-    /// the one of the highest priority; of several such, the first by name.
+    /// the one of the highest priority; of several such, the first by name. If its type supports none of them, it still
+    /// gets the dead-letter route of the first, since it would drop its rejected messages otherwise.
     pub fn of_queue(&self, name: &str, kind: QueueKind) -> Applied {
         let find = |all| first(all, name, |view| view.is_for(name, kind));
-        Applied { policy: find(&self.policies), operator_policy: find(&self.operators) }
+        let policy = find(&self.policies).or_else(|| self.first_unsupported(name, kind)?.route.clone());
+        Applied { policy, operator_policy: find(&self.operators) }
+    }
+
+    /// The first policy that matches a classic or quorum queue, if the queue's type supports none of those that do.
+    pub fn unsupported_by_queue(&self, name: &str, kind: QueueKind) -> Option<&Policy> {
+        let is_supported = first(&self.policies, name, |view| view.is_for(name, kind)).is_some();
+        self.first_unsupported(name, kind).filter(|_| !is_supported).map(|view| &view.record.record)
+    }
+
+    fn first_unsupported(&self, name: &str, kind: QueueKind) -> Option<&Arc<PolicyView>> {
+        let mut unsupported = self.policies.iter().filter(|view| view.names_type(kind) && !view.is_for(name, kind));
+        unsupported.find(|view| view.pattern.matches(name)).filter(|_| Hold::of_queue(name, kind).is_none())
+    }
+
+    /// The policy of this name. It is no operator policy.
+    pub fn get(&self, name: &str) -> Option<&Policy> {
+        self.policies.iter().map(|view| &view.record.record).find(|policy| *policy.name == *name)
     }
 
     /// What applies to an exchange.
@@ -330,6 +376,21 @@ mod tests {
         ] {
             assert_eq!(kinds(apply_to), expected, "{apply_to}");
         }
+    }
+
+    #[test]
+    fn a_queue_that_supports_none_of_its_policies_gets_the_route_of_the_first() {
+        let keys = json!({"dead-letter-exchange": "dead", "max-length": 1, "delivery-limit": 3});
+        let all = set(&[policy("work", "^work", "queues", 9, keys.clone())]);
+        let definition = |all: &Policies, kind| all.of_queue("work", kind).definition().cloned().map(Value::Object);
+        assert_eq!(definition(&all, QueueKind::Quorum), Some(keys.clone()));
+        assert_eq!(definition(&all, QueueKind::Classic), Some(json!({"dead-letter-exchange": "dead"})));
+        assert_eq!(definition(&all, QueueKind::Stream), None);
+        assert_eq!(definition(&set(&[policy("work", "^work", "quorum_queues", 9, keys)]), QueueKind::Classic), None);
+
+        let all = all.with_draft(policy("low", ".*", "queues", 0, json!({"message-ttl": 7})));
+        assert_eq!(definition(&all, QueueKind::Classic), Some(json!({"message-ttl": 7})));
+        assert!(all.unsupported_by_queue("work", QueueKind::Classic).is_none());
     }
 
     #[test]

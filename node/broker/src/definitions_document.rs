@@ -2,7 +2,7 @@
 //! that lacks one.
 
 use encoding_rs::UTF_8;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// Bytes of a document, at most.
@@ -45,7 +45,7 @@ pub struct Document {
     pub(super) bindings: Vec<Binding>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct User {
     pub name: String,
@@ -58,7 +58,7 @@ pub(super) struct User {
     pub limits: Value,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Vhost {
     pub name: String,
@@ -72,7 +72,7 @@ pub(super) struct Vhost {
     pub limits: Value,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Permission {
     pub user: String,
@@ -82,7 +82,7 @@ pub(super) struct Permission {
     pub read: String,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct TopicPermission {
     pub user: String,
@@ -92,7 +92,7 @@ pub(super) struct TopicPermission {
     pub read: String,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Parameter {
     pub vhost: String,
@@ -101,14 +101,14 @@ pub(super) struct Parameter {
     pub value: Value,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct GlobalParameter {
     pub name: String,
     pub value: Value,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Policy {
     pub vhost: String,
@@ -120,7 +120,7 @@ pub(super) struct Policy {
     pub priority: Value,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Exchange {
     pub vhost: Option<String>,
@@ -133,7 +133,7 @@ pub(super) struct Exchange {
     pub arguments: Value,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Queue {
     pub vhost: Option<String>,
@@ -146,7 +146,7 @@ pub(super) struct Queue {
     pub warren_former_arguments: Value,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct Binding {
     pub vhost: Option<String>,

@@ -1,38 +1,57 @@
 //! Arguments of the commands for users, permissions and virtual hosts.
 
+use serde_json::json;
 use warren_auth::Chain;
 use warren_broker::Broker;
 use warren_broker::access::Client;
+use warren_broker::changes::Tense;
 use warren_broker::operations::admin::{Password, VhostChange};
 use warren_broker::operations::rules;
 use warren_management::vhosts::{self, Reconciled};
 use warren_management::wire::Request;
-use warren_management::{Code, Error, Process, Result};
+use warren_management::{Code, Error, Process, Result, forget};
 use warren_metastore::records::{Permission, TopicPermission};
 
-use super::response::{CommandResult, done, reply, text};
-use super::state::NodeState;
+use super::dispatch::Call;
+use super::response::{CommandResult, done, reply, text, value};
 use super::{OPERATOR, invalid, item_timeout, unavailable};
 use crate::boot::bitnami;
 
 /// `add_user`. A start script may add the user that Bitnami's variables have made already.
-pub async fn add_user(state: &NodeState, request: &Request) -> CommandResult {
+pub async fn add_user(call: Call<'_>) -> CommandResult {
+    let Call { state, request, .. } = call;
     let broker = state.broker()?;
     let user = request.text("user")?;
     if bitnami::has_made(&state.configuration, broker, user).await {
-        return reply(broker.accounts().set_password(OPERATOR, user, password(request)?).await);
+        return reply(call.accounts()?.set_password(OPERATOR, user, password(request)?).await);
     }
-    reply(broker.accounts().add_user(OPERATOR, user, password(request)?).await)
+    reply(call.accounts()?.add_user(OPERATOR, user, password(request)?).await)
 }
 
 /// `delete_user`. Such a script may also delete `guest`, whom those variables have replaced.
-pub async fn delete_user(state: &NodeState, request: &Request) -> CommandResult {
-    let broker = state.broker()?;
-    let user = request.text("user")?;
-    if bitnami::has_replaced(&state.configuration, broker, user) {
+pub async fn delete_user(call: Call<'_>) -> CommandResult {
+    let broker = call.broker()?;
+    let user = call.arg("user")?;
+    if bitnami::has_replaced(&call.state.configuration, broker, user) {
         return done();
     }
-    reply(warren_management::access::delete_user(broker, OPERATOR, user).await)
+    match call.rehearsal {
+        Some(rehearsal) => reply(rehearsal.accounts().delete_user(OPERATOR, user).await),
+        None => reply(warren_management::access::delete_user(broker, OPERATOR, user).await),
+    }
+}
+
+/// `delete_vhost`. Its dry run names the durable queues.
+pub async fn delete_vhost(call: Call<'_>) -> CommandResult {
+    let broker = call.broker()?;
+    let name = call.arg("name")?;
+    let Some(rehearsal) = call.rehearsal else { return reply(vhosts::delete(broker, OPERATOR, name).await) };
+
+    rehearsal.accounts().delete_vhost(OPERATOR, name, false).await?;
+    let queues =
+        broker.metadata().queues().into_iter().filter(|queue| *queue.vhost == *name && forget::is_lasting(queue));
+    let plan = broker.plan_deletion(queues.map(|queue| queue.record.clone()).collect()).await;
+    value(json!({"warnings": forget::name_deleted(&plan, Tense::Conditional)}))
 }
 
 pub fn password(request: &Request) -> Result<Password<'_>> {

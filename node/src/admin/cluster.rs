@@ -5,21 +5,22 @@ use std::sync::Arc;
 use serde_json::json;
 use warren_backup::StoppedNode;
 use warren_broker::Broker;
-use warren_broker::definitions::Document;
+use warren_broker::changes::{Plan, Refusal, Tense};
+use warren_broker::definitions::{Document, ImportOptions};
 use warren_broker::membership::formation::Peer;
 use warren_management::feature_flags::{self, Selection};
 use warren_management::forget::{self, Forgotten, LastReplica};
 use warren_management::lifecycle::Expected;
-use warren_management::queues::arguments::Mode;
 use warren_management::wire::Request;
-use warren_management::{App, Code, Error, Process, Progress, Result, definitions, lifecycle, migration};
+use warren_management::{App, Code, Error, Process, Progress, Result, definitions, lifecycle, migration, plans};
 
-use super::arguments::UPDATED_QUEUES;
-use super::response::{CommandResult, Response, done, reply, rows, rows_with_warnings, text, to_row, value};
+use super::response::{CommandResult, Response, done, planned, reply, rows, rows_with_warnings, text, to_row, value};
 use super::state::{NodeState, address};
 use super::{OPERATOR, invalid, operation_timeout};
 use crate::boot::definitions::hash;
 use crate::config::settings::{NodeName, PEER_PORT};
+
+const ALREADY_MEMBER: &str = "already_member: the node is already a member of this cluster";
 
 /// The cluster's status, with RabbitMQ's list of RAM nodes. Warren has no such nodes.
 pub async fn status(state: &NodeState) -> CommandResult {
@@ -31,39 +32,74 @@ pub async fn status(state: &NodeState) -> CommandResult {
 pub async fn join(state: &NodeState, request: &Request) -> CommandResult {
     let member = parse_peer(state, request.text("member")?)?;
     let timeout = state.configuration.settings.metadata.limits.timeout;
-    let warnings = name_queues_of_lone_node(state).await;
+    // Ask the other node first, so that the queues are counted just before they are deleted.
+    if !lifecycle::would_join(state, &member).await? {
+        return text(ALREADY_MEMBER);
+    }
+    let deletion = plan_own_deletion(state).await;
+    check_join(deletion.as_ref(), state, request)?;
+
     match lifecycle::join_cluster(state, OPERATOR, &member, timeout).await? {
-        Some(expected) => value(Expected { warnings, ..expected }),
-        None => text("already_member: the node is already a member of this cluster"),
+        Some(expected) => value(Expected { warnings: name_deleted(deletion.as_ref(), Tense::Past), ..expected }),
+        None => text(ALREADY_MEMBER),
+    }
+}
+
+/// `join_cluster --dry-run`.
+pub async fn plan_join(state: &NodeState, request: &Request) -> CommandResult {
+    if !lifecycle::would_join(state, &parse_peer(state, request.text("member")?)?).await? {
+        return value(json!({"warnings": [ALREADY_MEMBER]}));
+    }
+    let deletion = plan_own_deletion(state).await;
+    let mut warnings = name_deleted(deletion.as_ref(), Tense::Conditional);
+    warnings
+        .push(format!("the users, policies and other definitions of {} would be deleted", state.configuration.node));
+    planned(json!({"warnings": warnings}), check_join(deletion.as_ref(), state, request).err())
+}
+
+fn check_join(deletion: Option<&Plan>, state: &NodeState, request: &Request) -> Result<()> {
+    let command = format!("warren ctl -n {} join_cluster {}", state.configuration.node, request.text("member")?);
+    match deletion {
+        Some(plan) => plans::check(plan, request.flag("force"), &command),
+        None if request.flag("force") => Ok(()),
+        None => {
+            let refusal = Refusal { reasons: name_deleted(None, Tense::Conditional), can_be_forced: true };
+            Err(Error::refused(&refusal, &command))
+        }
     }
 }
 
 pub async fn reset(state: &NodeState, request: &Request) -> CommandResult {
-    let warnings = name_queues_of_lone_node(state).await;
+    let deletion = plan_own_deletion(state).await;
     let mut expected = lifecycle::reset(state, OPERATOR, operation_timeout(request)).await?;
-    expected.warnings.extend(warnings);
+    expected.warnings.extend(name_deleted(deletion.as_ref(), Tense::Past));
     value(expected)
 }
 
-/// The warnings for the deletion of this node's data. A node with peers has none: they name its queues as they remove it.
-async fn name_queues_of_lone_node(state: &NodeState) -> Vec<String> {
+/// The plan that deletes this node's data, or `None` if that cannot be read. It is empty for a node with peers: they name
+/// its queues as they remove it.
+async fn plan_own_deletion(state: &NodeState) -> Option<Plan> {
     if !lifecycle::known_peers(state).is_empty() {
-        return Vec::new();
+        return Some(Plan::default());
     }
     if let Ok(broker) = state.broker() {
-        return forget::name_deleted(broker.metadata().queues().iter().map(|queue| &queue.record), "was");
+        let queues = broker.metadata().queues().into_iter().map(|queue| queue.record.clone());
+        return Some(broker.plan_deletion(queues.filter(forget::is_lasting).collect()).await);
     }
     if !state.identity.has_databases {
-        return Vec::new();
+        return Some(Plan::default());
     }
 
     let data = state.data();
     let queues_data = state.configuration.settings.queues_dir(&state.configuration.node, &data);
-    match warren_env::blocking::spawn(move || StoppedNode::read(&data, &queues_data)).await {
-        Ok(Ok(stopped)) => forget::name_deleted(stopped.queues.iter(), "was"),
-        // Damaged data is a reason for a reset, and must not prevent it.
-        _ => vec!["all queues of the node were deleted; their names could not be read".to_owned()],
-    }
+    let stopped = warren_env::blocking::spawn(move || StoppedNode::read(&data, &queues_data)).await.ok()?.ok()?;
+    Some(forget::deletion_of(stopped.queues.iter()))
+}
+
+fn name_deleted(deletion: Option<&Plan>, tense: Tense) -> Vec<String> {
+    let verb = if tense == Tense::Past { "were" } else { "would be" };
+    let unknown = || vec![format!("all queues of the node {verb} deleted; their names could not be read")];
+    deletion.map_or_else(unknown, |plan| forget::name_deleted(plan, tense))
 }
 
 /// A node as an operator names it: `name`, `name@host`, or `name@host:port` where its peer port is not the usual one.
@@ -92,7 +128,7 @@ fn parse_peer(state: &NodeState, text: &str) -> Result<Peer> {
 pub async fn forget(state: &NodeState, request: &Request, progress: &Progress) -> CommandResult {
     let broker = state.broker()?;
     let name = member(state, request)?;
-    let last = if request.flag(forget::RESETS) { LastReplica::Delete } else { LastReplica::Refuse };
+    let last = last_replica(request);
     // A request without a node name was forwarded by a peer. The command line always sends a name.
     if request.node.is_empty() {
         return reply(forget::forwarded(broker, name.as_str(), last, progress).await);
@@ -108,8 +144,14 @@ pub async fn forget(state: &NodeState, request: &Request, progress: &Progress) -
 
 /// `forget_cluster_node --dry-run`.
 pub async fn plan_forget(state: &NodeState, request: &Request) -> CommandResult {
-    let warnings = forget::plan(state.broker()?, OPERATOR, member(state, request)?.as_str()).await?;
-    value(json!({"warnings": warnings}))
+    let name = member(state, request)?;
+    let Forgotten { warnings, result } =
+        forget::plan(state.broker()?, OPERATOR, name.as_str(), last_replica(request)).await?;
+    planned(json!({"warnings": warnings}), result.err())
+}
+
+fn last_replica(request: &Request) -> LastReplica {
+    if request.flag(forget::RESETS) || request.flag("force") { LastReplica::Delete } else { LastReplica::Refuse }
 }
 
 pub(super) fn member(state: &NodeState, request: &Request) -> Result<NodeName> {
@@ -179,6 +221,27 @@ pub async fn plan_flags(state: &NodeState, request: &Request) -> CommandResult {
 }
 
 pub async fn import_definitions(state: &NodeState, request: &Request, progress: &Progress) -> CommandResult {
+    let document = parse_definitions(state, request).await?;
+    reply(definitions::import(state.broker()?, OPERATOR, document, import_options(request), progress).await)
+}
+
+/// `import_definitions --dry-run`.
+pub async fn plan_import(state: &NodeState, request: &Request) -> CommandResult {
+    let document = parse_definitions(state, request).await?;
+    let plan = definitions::plan(state.broker()?, OPERATOR, document, import_options(request)).await?;
+    planned(json!(plan), plan.report.refusal)
+}
+
+fn import_options(request: &Request) -> ImportOptions {
+    ImportOptions {
+        is_forced: request.flag("force"),
+        allows_skips: request.flag("allow-skips"),
+        updates_arguments: request.flag("update-arguments"),
+    }
+}
+
+/// The request's document, and its hash if an unchanged one is to be skipped.
+async fn parse_definitions(state: &NodeState, request: &Request) -> Result<(Document, Option<String>)> {
     let text = request.text("document")?.to_owned();
     let skip = request.flag("skip-if-unchanged");
     let algorithm = state.configuration.settings.definitions.hash;
@@ -187,15 +250,5 @@ pub async fn import_definitions(state: &NodeState, request: &Request, progress: 
         (hash, Document::parse(text.as_bytes()))
     });
     let (hash, document) = parsed.await.map_err(Error::internal)?;
-    let document = document.map_err(|fault| invalid(fault.to_string()))?;
-    if !request.flag("update-arguments") {
-        return reply(definitions::import(state.broker()?, OPERATOR, document, hash, progress).await);
-    }
-
-    let mode = Mode::of(false, request.flag("force"));
-    let (summary, updated) =
-        definitions::import_with_arguments(state.broker()?, OPERATOR, (document, hash), mode, progress).await?;
-    let mut summary = json!(summary);
-    summary[UPDATED_QUEUES] = json!(updated);
-    value(summary)
+    Ok((document.map_err(|fault| invalid(fault.to_string()))?, hash))
 }

@@ -5,14 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use warren_broker::Broker;
-use warren_management::wire::Request;
-use warren_management::{Process, Progress, Result};
+use warren_broker::definitions::Rehearsal;
+use warren_broker::operations::admin::Accounts;
+use warren_broker::operations::policy::Parameters;
+use warren_management::wire::{Request, STALE_LISTING};
+use warren_management::{Code, Error, Process, Progress, Result};
 use warren_metastore::projections::QueueTarget;
 
-use super::response::CommandResult;
+use super::response::{CommandResult, Response};
 use super::state::NodeState;
-use super::{history, item_timeout, unavailable};
-use crate::cli::commands;
+use super::{history, invalid, item_timeout, unavailable};
+use crate::cli::commands::{self, DryRun};
+use crate::logging;
+
+/// How long a listing waits for the metadata's next leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A command with all that its handler may need.
 #[derive(Clone, Copy)]
@@ -25,12 +32,24 @@ pub struct Call<'a> {
     pub request: &'a Request,
     /// Where a long operation reports how far it is.
     pub progress: &'a Progress,
+    /// In a dry run, the copy of the metadata that takes the command's changes.
+    pub rehearsal: Option<&'a Rehearsal>,
 }
 
 impl<'a> Call<'a> {
     /// Fails while the node boots or its app is stopped.
     pub fn broker(self) -> Result<&'a Arc<Broker>> {
         self.state.broker()
+    }
+
+    /// The users, permissions and virtual hosts that the command changes.
+    pub fn accounts(self) -> Result<&'a Accounts> {
+        Ok(self.rehearsal.map_or(self.broker()?.accounts(), Rehearsal::accounts))
+    }
+
+    /// The parameters and limits that the command changes.
+    pub fn parameters(self) -> Result<&'a Parameters> {
+        Ok(self.rehearsal.map_or(self.broker()?.parameters(), Rehearsal::parameters))
     }
 
     /// An argument that must be there.
@@ -89,7 +108,32 @@ pub(super) async fn run(call: Call<'_>) -> CommandResult {
         call.broker()?;
     }
 
+    // A request without a node's name comes from a peer, which asks only whether this node serves.
+    let may_be_stale = row.lists_metadata && !request.node.is_empty() && !is_current(call.broker()?).await;
     let outcome = handler.work.serve(call).await;
     history::record(state, row, request, &outcome);
-    outcome
+
+    match outcome {
+        Ok(Response::Rows(rows) | Response::Documented(rows, _)) if may_be_stale => {
+            Ok(Response::Partial(rows, Error::new(Code::Timeout, STALE_LISTING)))
+        }
+        outcome => outcome,
+    }
+}
+
+/// Whether changes of the metadata reach this node. It waits out an election.
+async fn is_current(broker: &Broker) -> bool {
+    let metadata = broker.metadata();
+    metadata.reaches_leader() || metadata.reaches_majority() && metadata.fence(ELECTION_TIMEOUT).await.is_ok()
+}
+
+/// Runs the command that the argument `command` names on a copy of the metadata.
+pub async fn rehearse(call: Call<'_>) -> CommandResult {
+    let name = call.arg("command")?;
+    let row = commands::served_as(name).filter(|row| matches!(row.dry_run, DryRun::Rehearsal));
+    let handler = row.and_then(|row| row.handler).ok_or_else(|| invalid(format!("`{name}` has no dry run")))?;
+
+    let rehearsal = call.broker()?.rehearse_command().await?;
+    let work = handler.work.serve(Call { rehearsal: Some(&rehearsal), ..call });
+    logging::muted(work).await
 }

@@ -97,8 +97,13 @@ impl Admin {
         self.check_name(&request.node)?;
         let turn = turns::take(&self.0, command, &request).await?;
         let (progress, mut reports) = Progress::watched();
-        let mut work =
-            pin!(dispatch::run(dispatch::Call { state: &self.0, command, request: &request, progress: &progress }));
+        let mut work = pin!(dispatch::run(dispatch::Call {
+            state: &self.0,
+            command,
+            request: &request,
+            progress: &progress,
+            rehearsal: None
+        }));
         loop {
             tokio::select! {
                 outcome = &mut work => {

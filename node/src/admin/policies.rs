@@ -2,13 +2,20 @@
 
 use serde_json::json;
 use warren_broker::Broker;
-use warren_broker::operations::policy::{self, LIMITS, PolicySpec, SetError, VHOST_LIMITS};
+use warren_broker::operations::policy::{
+    self, LIMITS, OPERATOR_POLICY, Parameters, PolicySpec, SetError, VHOST_LIMITS,
+};
 use warren_broker::policy::Kind;
+use warren_management::plans::QueueChange;
 use warren_management::policies::{self, PolicyInfo};
+use warren_management::policy_changes::PolicyEdit;
 use warren_management::wire::Request;
-use warren_management::{Result, access, policy_changes, policy_effect, vhosts};
+use warren_management::{Process, Result, access, policy_changes, policy_effect, vhosts};
 
-use super::response::{CommandResult, done, reply, rows, rows_with_document, rows_with_json_text, value};
+use super::dispatch::Call;
+use super::response::{
+    CommandResult, done, planned, reply, rows_with_document, rows_with_error, rows_with_json_text, value,
+};
 use super::{OPERATOR, invalid};
 
 fn spec(request: &Request) -> Result<PolicySpec> {
@@ -43,31 +50,65 @@ pub fn validate_user_limits(request: &Request) -> Result<()> {
     Ok(policy::validate_user_limits(request.text("user")?, &request.document("definition")?)?)
 }
 
-pub async fn set(broker: &Broker, request: &Request, kind: Kind) -> CommandResult {
-    broker.parameters().set_policy(OPERATOR, kind, spec(request)?).await?;
-
-    match policy_effect::check(broker, kind, &request.vhost, request.text("name")?) {
-        Some(ineffective) => value(json!({"warnings": [ineffective.describe()]})),
-        None => done(),
-    }
+/// The edit that `set_policy` or `set_operator_policy` asks for.
+pub fn setting(request: &Request) -> Result<PolicyEdit> {
+    spec(request).map(PolicyEdit::Set)
 }
 
-/// `--preview` of `set_policy` and `set_operator_policy`.
-pub async fn preview(broker: &Broker, request: &Request, kind: Kind) -> CommandResult {
-    changed_queues(&policy_changes::of_setting(broker, kind, spec(request)?).await?)
+/// The edit that `clear_policy` or `clear_operator_policy` asks for.
+pub fn clearing(request: &Request) -> Result<PolicyEdit> {
+    Ok(PolicyEdit::Clear { vhost: request.vhost.clone(), name: request.text("name")?.to_owned() })
 }
 
-/// `--preview` of `clear_policy` and `clear_operator_policy`.
-pub async fn preview_clearing(broker: &Broker, request: &Request, kind: Kind) -> CommandResult {
-    changed_queues(&policy_changes::of_clearing(broker, kind, &request.vhost, request.text("name")?).await?)
+pub async fn change(call: Call<'_>, kind: Kind, edit: PolicyEdit) -> CommandResult {
+    let broker = call.broker()?;
+    let mut warnings = policy_changes::apply(broker, OPERATOR, kind, edit, call.request.flag("force")).await?;
+    warnings.extend(policy_effect::check(broker, kind, call.vhost(), call.arg("name")?).map(|found| found.describe()));
+    value(json!({"warnings": warnings}))
 }
 
-fn changed_queues(queues: &[policy_changes::QueueChange]) -> CommandResult {
-    rows(queues.iter().map(|queue| {
+/// The dry run of [`change`].
+pub async fn plan(call: Call<'_>, kind: Kind, edit: PolicyEdit) -> CommandResult {
+    let report = policy_changes::plan(call.broker()?, OPERATOR, kind, edit, call.request.flag("force")).await?;
+    let rows = report.queues.iter().map(|queue| {
         let mut view = json!(queue);
         view["changes"] = queue.impact.changes.iter().map(ToString::to_string).collect();
         view
-    }))
+    });
+    rows_with_error(rows, report.refusal)
+}
+
+/// `set_parameter`, which can also set an operator policy.
+pub async fn set_parameter(call: Call<'_>) -> CommandResult {
+    let [component, name] = [call.arg("component")?, call.arg("name")?];
+    let value = call.request.document("value")?;
+    if component == OPERATOR_POLICY {
+        return change_operator_policy(call, PolicyEdit::Set(policy::operator_policy(call.vhost(), name, &value)?))
+            .await;
+    }
+    reply(call.parameters()?.set_parameter(OPERATOR, call.vhost(), component, name, value).await)
+}
+
+/// `clear_parameter`, which can also clear an operator policy.
+pub async fn clear_parameter(call: Call<'_>) -> CommandResult {
+    match call.arg("component")? {
+        OPERATOR_POLICY => change_operator_policy(call, clearing(call.request)?).await,
+        component => {
+            reply(call.parameters()?.clear_parameter(OPERATOR, call.vhost(), component, call.arg("name")?).await)
+        }
+    }
+}
+
+async fn change_operator_policy(call: Call<'_>, edit: PolicyEdit) -> CommandResult {
+    if call.rehearsal.is_none() {
+        return change(call, Kind::Operator, edit).await;
+    }
+    let is_forced = call.request.flag("force");
+    let report = policy_changes::plan(call.state.broker()?, OPERATOR, Kind::Operator, edit, is_forced).await?;
+    let warning = |queue: &QueueChange| {
+        Some(format!("queue '{}': {}", queue.name.escape_debug(), queue.impact.warning.as_ref()?))
+    };
+    planned(json!({"warnings": report.queues.iter().filter_map(warning).collect::<Vec<_>>()}), report.refusal)
 }
 
 /// `list_policies_that_match`.
@@ -88,18 +129,15 @@ pub fn matching(broker: &Broker, request: &Request) -> CommandResult {
     rows_with_document(matching, document)
 }
 
-pub async fn set_vhost_limits(broker: &Broker, request: &Request) -> CommandResult {
+pub async fn set_vhost_limits(parameters: &Parameters, request: &Request) -> CommandResult {
     reply(
-        broker
-            .parameters()
-            .set_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS, request.document("definition")?)
-            .await,
+        parameters.set_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS, request.document("definition")?).await,
     )
 }
 
 /// Clearing limits that are not set succeeds.
-pub async fn clear_vhost_limits(broker: &Broker, request: &Request) -> CommandResult {
-    match broker.parameters().clear_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS).await {
+pub async fn clear_vhost_limits(parameters: &Parameters, request: &Request) -> CommandResult {
+    match parameters.clear_parameter(OPERATOR, &request.vhost, VHOST_LIMITS, LIMITS).await {
         Err(SetError::NotFound) => done(),
         result => reply(result),
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use warren_broker::Broker;
+use warren_broker::error::not_for_streams;
 use warren_broker::operations::admin::DeleteConditions;
 use warren_broker::replicas::InitialRole;
 use warren_management::attention::{self, Scope, Thresholds};
@@ -17,7 +18,10 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;
 
-use super::response::{CommandResult, listing, rows, rows_with_document, rows_with_warnings, value};
+use super::dispatch::Call;
+use super::response::{
+    CommandResult, Response, listing, rows, rows_with_document, rows_with_error, rows_with_warnings, value,
+};
 use super::{OPERATOR, ZONE_COLUMN, context, invalid, item_timeout, operation_timeout, unavailable};
 
 /// Bytes of a payload that `peek` shows.
@@ -62,8 +66,19 @@ pub async fn quorum_status(broker: &Broker, queue: &QueueTarget, timeout: Durati
     rows(members)
 }
 
-pub async fn purge(broker: &Broker, request: &Request) -> CommandResult {
-    let messages = broker.topology().purge_queue_as(OPERATOR, &request.vhost, request.text("queue")?).await?;
+pub async fn purge(call: Call<'_>) -> CommandResult {
+    let broker = call.broker()?;
+    if call.rehearsal.is_some() {
+        let queue = call.queue()?;
+        broker.topology().check_purgeable(&queue)?;
+        if queue.kind == QueueKind::Stream {
+            return Err(not_for_streams("queue.purge", &queue.vhost, &queue.name).into());
+        }
+        let ready = broker.queue_stats(&queue, call.timeout()).await?.ready;
+        return value(json!({"warnings": [format!("{ready} ready messages would be dropped")]}));
+    }
+
+    let messages = broker.topology().purge_queue_as(OPERATOR, call.vhost(), call.arg("queue")?).await?;
     value(json!({"messages": messages}))
 }
 
@@ -88,13 +103,22 @@ pub async fn peek(broker: &Broker, request: &Request) -> CommandResult {
     rows_with_document(parts.iter().map(|(key, value)| json!({"keys": key, "values": value})), document)
 }
 
-pub async fn delete(broker: &Broker, request: &Request) -> CommandResult {
+pub async fn delete(call: Call<'_>) -> CommandResult {
+    let request = call.request;
+    let broker = call.broker()?;
     let conditions = DeleteConditions {
         if_empty: request.flag("if-empty"),
-        counts_all: false,
+        needs_all_replicas: false,
         if_unused: request.flag("if-unused"),
     };
     let name = request.text("queue")?;
+    if call.rehearsal.is_some() {
+        let (_, stats) =
+            broker.topology().check_deletion(OPERATOR, &request.vhost, name, conditions, call.timeout()).await?;
+        let count = stats.map_or("any".to_owned(), |stats| stats.messages().to_string());
+        return value(json!({"warnings": [format!("the queue would be deleted with {count} messages")]}));
+    }
+
     let messages =
         broker.topology().delete_queue_as(OPERATOR, &request.vhost, name, conditions, item_timeout(request)).await?;
     value(json!({"messages": messages}))
@@ -148,7 +172,11 @@ pub async fn force_shrink(broker: &Arc<Broker>, request: &Request, progress: &Pr
 }
 
 pub async fn force_checkpoint(broker: &Arc<Broker>, request: &Request, progress: &Progress) -> CommandResult {
-    outcomes(request, bulk(broker, request, progress)?.force_snapshot().await)
+    // A replica that is down misses the checkpoint, which is only a warning: nothing depends on it.
+    match outcomes(request, bulk(broker, request, progress)?.force_snapshot().await)? {
+        Response::Partial(rows, error) => Ok(Response::Warned(rows, vec![error.message])),
+        response => Ok(response),
+    }
 }
 
 pub async fn scrub(broker: &Broker, request: &Request) -> CommandResult {
@@ -212,9 +240,8 @@ fn bulk<'a>(broker: &'a Arc<Broker>, request: &Request, progress: &'a Progress) 
 }
 
 fn outcomes(request: &Request, outcomes: Vec<QueueOutcome>) -> CommandResult {
-    // The exit status is 0 whatever the rows say, as RabbitMQ's is.
     let failed = outcomes.iter().filter(|outcome| outcome.result.is_err()).count();
-    let warning =
+    let failure =
         (failed > 0).then(|| format!("failed for {failed} of {} queues: see the column `result`", outcomes.len()));
     let incomplete = outcomes.iter().filter(|outcome| matches!(outcome.result, Ok(Some(_)))).count();
     let loss = (incomplete > 0)
@@ -222,5 +249,10 @@ fn outcomes(request: &Request, outcomes: Vec<QueueOutcome>) -> CommandResult {
 
     let shown =
         outcomes.into_iter().filter(|outcome| !matches!(outcome.result, Ok(None)) || !request.flag("errors-only"));
-    rows_with_warnings(shown, warning.into_iter().chain(loss).collect())
+    match failure {
+        Some(failure) => {
+            rows_with_error(shown, Some(unavailable([failure].into_iter().chain(loss).collect::<Vec<_>>().join("\n"))))
+        }
+        None => rows_with_warnings(shown, Vec::from_iter(loss)),
+    }
 }

@@ -89,6 +89,23 @@ pub fn value(view: impl Serialize) -> CommandResult {
     serde_json::to_value(view).map(Response::Value).map_err(Error::internal)
 }
 
+/// The plan of a dry run, which ends as its command would.
+pub fn planned(plan: Value, refusal: Option<Error>) -> CommandResult {
+    Ok(match refusal {
+        Some(refusal) => Response::Failed(plan, refusal),
+        None => Response::Value(plan),
+    })
+}
+
+/// Views as rows, which are followed by an error if there is one.
+pub fn rows_with_error(views: impl IntoIterator<Item = impl Serialize>, error: Option<Error>) -> CommandResult {
+    let rows = to_rows(views)?;
+    Ok(match error {
+        Some(error) => Response::Partial(rows, error),
+        None => Response::Rows(rows),
+    })
+}
+
 /// A text for people.
 pub fn text(text: impl Into<String>) -> CommandResult {
     Ok(Response::Value(json!({"text": text.into()})))

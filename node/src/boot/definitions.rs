@@ -8,10 +8,10 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use warren_broker::Broker;
-use warren_broker::definitions::export::IMPORTED_HASH;
+use warren_broker::definitions::boot::Files;
 use warren_broker::definitions::{Count, Document, Fault, ImportError, Rehearsal};
 use warren_management::policy_effect;
-use warren_metastore::records::{GlobalParameter, Standby};
+use warren_metastore::records::Standby;
 use warren_metastore::tree::Tree;
 
 use crate::config::settings::{self, DefinitionsHash};
@@ -35,11 +35,7 @@ pub enum ReadError {
 }
 
 /// Documents that were read and can be imported.
-pub struct Definitions {
-    documents: Vec<(PathBuf, Document)>,
-    /// Of all contents.
-    hash: String,
-}
+pub struct Definitions(Files);
 
 impl Definitions {
     /// Reads all files; `None` where none are configured. Anything that cannot be read is an error.
@@ -55,83 +51,45 @@ impl Definitions {
             hasher.update(text.as_bytes());
             let document = Document::parse(text.as_bytes())
                 .map_err(|error| ReadError::InvalidDocument { path: path.clone(), error })?;
-            documents.push((path, document));
+            documents.push((path.display().to_string(), document));
         }
-        Ok(Some(Definitions { documents, hash: hasher.finish() }))
+        Ok(Some(Definitions(Files::new(documents, hasher.finish()))))
     }
 
-    /// Whether a boot leaves the definitions out, in a cluster with this metadata. Logs the reason.
-    fn is_skipped(&self, tree: &Tree, skip_if_unchanged: bool) -> bool {
-        if Standby::active(tree).is_some_and(|standby| standby.all_vhosts) {
+    /// Fails if a boot would begin to skip an object as unusable. Changes only the rehearsal's copy of the metadata. `data` is the node's
+    /// directory.
+    pub async fn rehearse(&self, rehearsal: &Rehearsal, data: &Path) -> Result<(), ImportError> {
+        if is_standby(&rehearsal.tree()) {
+            return Ok(());
+        }
+        self.0.rehearse(rehearsal, data).await
+    }
+
+    /// Imports what has changed in the files.
+    pub async fn import(self, broker: &Arc<Broker>) -> Result<(), ImportError> {
+        if is_standby(&broker.metadata().tree()) {
             tracing::warn!("skipping import: a warm standby gets its definitions from the primary");
-            return true;
-        }
-
-        let last = GlobalParameter::get(tree, IMPORTED_HASH).ok().flatten();
-        if skip_if_unchanged && last.is_some_and(|last| last.value == self.hash.as_str()) {
-            tracing::info!("definitions unchanged, skipping import");
-            return true;
-        }
-        false
-    }
-
-    /// Fails where [`import`](Self::import) would, and changes only the rehearsal's copy of the metadata.
-    pub async fn rehearse(&self, rehearsal: &Rehearsal, skip_if_unchanged: bool) -> Result<(), ImportError> {
-        if self.is_skipped(&rehearsal.tree(), skip_if_unchanged) {
-            return Ok(());
-        }
-        for (path, document) in &self.documents {
-            rehearsal.import(document).await.map_err(|error| in_file(path, error))?;
-        }
-        Ok(())
-    }
-
-    /// Imports the documents, one after the other.
-    pub async fn import(self, broker: &Arc<Broker>, skip_if_unchanged: bool) -> Result<(), ImportError> {
-        if self.is_skipped(&broker.metadata().tree(), skip_if_unchanged) {
             return Ok(());
         }
 
-        let mut is_partial = false;
-        for (path, document) in self.documents {
-            tracing::info!(file = %path.display(), "importing definitions");
-            let count = Count::default();
-            let importing = broker.import_definitions(document, &count);
-            tokio::pin!(importing);
-            let mut ticks = tokio::time::interval(PROGRESS_LOG_INTERVAL);
-            ticks.tick().await;
-            let imported = loop {
-                tokio::select! {
-                    imported = &mut importing => break imported,
-                    _ = ticks.tick() => {
-                        let (done, total) = count.get();
-                        tracing::info!(file = %path.display(), done, total, "importing definitions");
-                    }
+        let count = Count::default();
+        let mut importing = std::pin::pin!(broker.import_at_boot(&self.0, &count));
+        loop {
+            match tokio::time::timeout(PROGRESS_LOG_INTERVAL, &mut importing).await {
+                Ok(imported) => break imported?,
+                Err(_) => {
+                    let (done, total) = count.get();
+                    tracing::info!(done, total, "importing definitions");
                 }
-            };
-            let imported = imported.map_err(|error| in_file(&path, error))?;
-            is_partial |= imported.is_partial;
-            for notice in &imported.notices {
-                tracing::warn!(file = %path.display(), "{notice}");
             }
-            tracing::info!(file = %path.display(), objects = imported.objects, "definitions were imported");
         }
         policy_effect::all(broker).iter().for_each(policy_effect::Ineffective::log);
-        if is_partial {
-            // Do not store the hash. Deferred queues and bindings are only in memory, so the next boot must not skip
-            // the import.
-            return Ok(());
-        }
-        let noted = broker.metadata().write(GlobalParameter::set(IMPORTED_HASH, self.hash.into())).await;
-        if let Err(error) = noted {
-            tracing::warn!(%error, "failed to save the definitions hash; the next boot imports them again");
-        }
         Ok(())
     }
 }
 
-fn in_file(path: &Path, error: ImportError) -> ImportError {
-    ImportError { what: format!("{}: {}", path.display(), error.what), ..error }
+fn is_standby(tree: &Tree) -> bool {
+    Standby::active(tree).is_some_and(|standby| standby.all_vhosts)
 }
 
 /// A file itself, or the `.json` files of a directory in the order of their names.
@@ -215,7 +173,7 @@ mod tests {
     use super::*;
 
     fn settings(path: &Path) -> settings::Definitions {
-        settings::Definitions { paths: vec![path.to_owned()], skip_if_unchanged: false, hash: DefinitionsHash::Sha256 }
+        settings::Definitions { paths: vec![path.to_owned()], hash: DefinitionsHash::Sha256 }
     }
 
     #[test]
@@ -226,10 +184,8 @@ mod tests {
         {
             std::fs::write(directory.path().join(name), text).unwrap();
         }
-        let read = Definitions::read(&settings(directory.path())).unwrap().unwrap();
-        let names: Vec<_> = read.documents.iter().map(|(path, _)| path.file_name().unwrap().to_owned()).collect();
-        assert_eq!(names, ["a.json", "b.json"]);
-        assert_eq!(read.hash, hash(b"{\"users\": []}{}", DefinitionsHash::Sha256));
+        assert!(Definitions::read(&settings(directory.path())).unwrap().is_some());
+        assert_eq!(files(directory.path()).unwrap(), ["a.json", "b.json"].map(|name| directory.path().join(name)));
     }
 
     #[test]

@@ -42,14 +42,8 @@ pub fn register(state: &NodeState) -> Result<Option<Registration>, RegistryError
         founder: state.identity.cluster.as_ref().map(|cluster| key_value(&Founder::of(cluster))),
         ended: ended_founders(&state.data()).iter().map(key_value).collect(),
         registers: cluster.registers,
-        target_size: usize::try_from(cluster.target_size_hint).unwrap_or(usize::MAX),
+        target_size: state.configuration.settings.expected_nodes(),
     };
-    if node.target_size == 1 {
-        tracing::warn!(
-            "a new node would form a cluster alone if the registry lost its data while no member can reach it; \
-             set cluster_formation.target_cluster_size_hint to the number of nodes to prevent that"
-        );
-    }
     Ok(Some(Registration::start(registry.open(&own)?, node)))
 }
 

@@ -7,12 +7,12 @@ use std::path::Path;
 use serde_json::{Value, json};
 use warren_broker::definitions::export::PBKDF2_WARNING;
 use warren_broker::definitions::{Document, Rehearsal};
+use warren_management::wire::PLAN_IMPORT;
 use warren_management::{Code, Error};
 use warren_metastore::records::HashingAlgorithm;
 
 use super::Call;
 use super::format::Formatter;
-use crate::admin::arguments::{AFFECTED_QUEUES, PLAN_UPDATES, UPDATED_QUEUES};
 use crate::boot::definitions::read;
 use crate::config::components::node_config_of;
 use crate::config::settings::Settings;
@@ -90,44 +90,67 @@ fn read_input(call: &Call) -> Result<String, Exit> {
     })
 }
 
-/// `import_definitions --dry-run`: imports the document into empty metadata in this process. Only
-/// `--update-arguments` needs a node, which says how its queues would change.
+/// `import_definitions --dry-run`.
 pub async fn rehearse(call: &Call) -> Exit {
     let text = match read_input(call) {
         Ok(text) => text,
         Err(exit) => return exit,
     };
-    if let Err(error) = validate(call, &text).await {
-        return call.refused(&error);
-    }
-    if !updates_arguments(call) {
-        return Exit::Ok;
-    }
-
-    let reply = match call.call_with(PLAN_UPDATES, call.timeout, [("document", Value::from(text))]).await {
+    let reply = match call.call_with(PLAN_IMPORT, call.timeout, [("document", Value::from(text))]).await {
         Ok(reply) => reply,
         Err(failure) => return call.failed(&failure),
     };
-    match &reply.refusal {
-        Some(refusal) => return call.refused(refusal),
-        None if call.formatter().is_json() => print(&format!("{}\n", reply.value)),
-        None => print_updates(&reply.value),
+
+    let plan = &reply.value;
+    lines(&plan["skipped"]).chain(lines(&plan["notices"])).for_each(|line| complain!("Warning: {line}"));
+    if !call.formatter().is_json() {
+        lines(&plan["written"]).for_each(|object| print(&format!("Would import {object}\n")));
+        print_policy_changes(plan);
+        print_updates(plan);
     }
+    if let Some(refusal) = &reply.refusal {
+        return call.refused_with(refusal, plan);
+    }
+    call.say_would_succeed(plan);
     Exit::Ok
 }
 
-fn updates_arguments(call: &Call) -> bool {
-    call.args.get("update-arguments") == Some(&Value::Bool(true))
+fn lines(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+fn print_policy_changes(plan: &Value) {
+    for queue in plan["queues"].as_array().into_iter().flatten() {
+        let show = |value: &Value| if value.is_null() { "unset".to_owned() } else { value.to_string() };
+        let changes = queue["changes"].as_array().into_iter().flatten().map(|change| {
+            let key = change["key"].as_str().unwrap_or_default();
+            format!("{key}: {} -> {} (by policy)", show(&change["from"]), show(&change["to"]))
+        });
+        let remarks = ["notice", "warning"].into_iter().filter_map(|field| queue[field].as_str().map(str::to_owned));
+        let summary: String =
+            changes.chain(remarks).flat_map(|line| ["  ".to_owned(), line, "\n".to_owned()]).collect();
+
+        let noun = if queue["type"] == "exchange" { "Exchange" } else { "Queue" };
+        print(&format!("{noun} {} in vhost {}:\n{summary}", queue["name"], queue["vhost"]));
+    }
 }
 
 fn print_updates(reply: &Value) {
-    for queue in [UPDATED_QUEUES, AFFECTED_QUEUES].into_iter().filter_map(|field| reply[field].as_array()).flatten() {
+    for queue in reply["updated_queues"].as_array().into_iter().flatten() {
         let summary = super::document::summary(queue, "  ");
         print(&format!("Queue {} in vhost {}:\n{summary}", queue["name"], queue["vhost"]));
     }
 }
 
-async fn validate(call: &Call, text: &str) -> Result<(), Error> {
+/// `import_definitions --validate`: imports the document into empty metadata in this process.
+pub async fn validate(call: &Call) -> Exit {
+    match read_input(call) {
+        Ok(text) => import_alone(call, &text).await.map_or_else(|error| call.refused(&error), |()| Exit::Ok),
+        Err(exit) => exit,
+    }
+}
+
+async fn import_alone(call: &Call, text: &str) -> Result<(), Error> {
     let document = Document::parse(text.as_bytes()).map_err(|fault| Error::new(Code::Invalid, fault.to_string()))?;
 
     // The node's configuration is unknown here, so whatever a configuration can allow is allowed.
@@ -140,9 +163,11 @@ async fn validate(call: &Call, text: &str) -> Result<(), Error> {
         .extend(["transient_nonexcl_queues", "queue_master_locator"].map(|name| (name.to_owned(), true)));
 
     let rehearsal = Rehearsal::of_unknown_cluster(config).map_err(Error::internal)?;
+    // What it leaves out is no fault: a binding may lead to a queue that the cluster has.
     rehearsal
         .import(&document)
         .await
+        .map(drop)
         .map_err(|error| Error::new(Code::Unavailable, format!("the import would fail: {error}")))
 }
 
@@ -159,9 +184,7 @@ pub async fn import(call: &Call) -> Exit {
     if let Some(refusal) = &reply.refusal {
         return call.refused(refusal);
     }
-    for notice in reply.value["notices"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-        complain!("Warning: {notice}");
-    }
+    lines(&reply.value["notices"]).for_each(|notice| complain!("Warning: {notice}"));
 
     if !call.formatter().is_json() {
         print_updates(&reply.value);

@@ -1,14 +1,14 @@
-//! `--dry-run`, and the previews that some commands print before they act.
+//! `--dry-run` and `--validate`, and the previews that some commands print before they act.
 
 use std::time::Duration;
 
 use serde_json::Value;
-use warren_management::wire::{DOCUMENT, PLAN_CONVERSION, PLAN_FEATURE_FLAG, PLAN_FORGET};
+use warren_management::wire::{DOCUMENT, PLAN_CONVERSION, PLAN_FEATURE_FLAG, PLAN_FORGET, PLAN_JOIN, REHEARSE};
 
 use super::commands::DryRun;
 use super::format::{self, Formatter};
 use super::target::NodeReply;
-use super::{Call, block_on, definitions};
+use super::{Call, block_on, definitions, usage};
 use crate::process::exit::Exit;
 use crate::process::output::print;
 
@@ -16,35 +16,73 @@ use crate::process::output::print;
 const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Call {
-    /// Does what the command's row says for `--dry-run`. A plan that the node refuses is printed, and is no failure.
-    pub(super) fn rehearse(&self) -> Exit {
+    /// Checks the values of the command line, as far as that needs no node.
+    pub(super) fn validate(&self) -> Exit {
+        if matches!(self.command.dry_run, DryRun::ImportPlan) {
+            return block_on(definitions::validate(self));
+        }
+        let request = self.request(self.args.clone(), &self.globals.vhost, &[], self.timeout);
+        let checked = self.command.validate.map_or(Ok(()), |validate| validate(&request));
+        checked.map_or_else(|error| self.refused(&error), |()| Exit::Ok)
+    }
+
+    /// Asks the cluster for the command's plan, prints it, and exits as the command would.
+    pub(super) fn rehearse(mut self) -> Exit {
         let plan = match self.command.dry_run {
             DryRun::FlagPlan => PLAN_FEATURE_FLAG,
             DryRun::ConversionPlan => PLAN_CONVERSION,
             DryRun::RemovalPlan => PLAN_FORGET,
-            DryRun::Validate(validate) => {
-                let request = self.request(self.args.clone(), &self.globals.vhost, &[], self.timeout);
-                return validate(&request).map_or_else(|error| self.refused(&error), |()| Exit::Ok);
+            DryRun::JoinPlan => PLAN_JOIN,
+            DryRun::Rehearsal => REHEARSE,
+            DryRun::ImportPlan => return block_on(definitions::rehearse(&self)),
+            DryRun::Own => return self.run(),
+            DryRun::Unsupported if self.command.only_reads() => return self.run(),
+            // A query has replaced its command before this point.
+            DryRun::Unsupported | DryRun::Query(_) => {
+                let why = format!("{} has no dry run; --validate checks its command line", self.command.name);
+                return usage::wrong(self.tool, Some(self.command), &why);
             }
-            DryRun::Definitions => return block_on(definitions::rehearse(self)),
-            DryRun::Arguments | DryRun::Own => return Exit::Ok,
         };
+        if let Err(exit) = self.read_password() {
+            return exit;
+        }
+
+        let command = [("command", Value::from(self.command.remote_name))];
         block_on(async {
-            match self.call(plan, self.timeout.min(DRY_RUN_TIMEOUT)).await {
-                Ok(NodeReply { refusal: Some(refusal), .. }) => complain!("It would be refused:\n{}", refusal.message),
-                Ok(reply) if plan != PLAN_FEATURE_FLAG => self.warn(&reply),
-                Ok(reply) => {
-                    let formatter = self.globals.formatter.unwrap_or(Formatter::Table);
-                    let columns = ["name", "node", "callbacks"].map(str::to_owned);
-                    print(&format::rows(formatter, &columns, &reply.rows, self.headers()));
-                    self.warn(&reply);
-                }
-                Err(failure) => {
-                    self.failed(&failure);
-                }
+            match self.call_with(plan, self.timeout.min(DRY_RUN_TIMEOUT), command).await {
+                Ok(reply) => self.show_plan(&reply),
+                Err(failure) => self.failed(&failure),
             }
-            Exit::Ok
         })
+    }
+
+    fn show_plan(&self, reply: &NodeReply) -> Exit {
+        self.warn(reply);
+        if let Some(refusal) = &reply.refusal {
+            return self.refused_with(refusal, &reply.value);
+        }
+
+        if matches!(self.command.dry_run, DryRun::FlagPlan) {
+            let formatter = self.globals.formatter.unwrap_or(Formatter::Table);
+            let columns = ["name", "node", "callbacks"].map(str::to_owned);
+            print(&format::rows(formatter, &columns, &reply.rows, self.headers()));
+        } else {
+            self.say_would_succeed(&reply.value);
+        }
+        Exit::Ok
+    }
+
+    /// Ends a dry run that is not refused. Programs get the whole `plan`.
+    pub(super) fn say_would_succeed(&self, plan: &Value) {
+        if self.formatter().is_json() {
+            let mut told = serde_json::json!({"result": "ok", "node": self.target.node.as_str(), "dry_run": true});
+            for (key, value) in plan.as_object().into_iter().flatten() {
+                told[key] = value.clone();
+            }
+            say!("{told}");
+        } else if !self.globals.quiet && !self.globals.silent {
+            say!("The command would succeed. Nothing was changed.");
+        }
     }
 
     /// Warns of what will change, and converts. A refusal is left to the conversion.

@@ -40,15 +40,16 @@ pub async fn list(call: &Call, owner: Owner) -> Exit {
         Ok(reply) => reply,
         Err(failure) => return call.failed(&failure),
     };
-    if let Some(refusal) = &reply.refusal {
+    if let Some(refusal) = reply.refusal.as_ref().filter(|_| reply.rows.is_empty()) {
         return call.refused(refusal);
     }
+    let exit = reply.refusal.as_ref().map_or(Exit::Ok, |refusal| call.complain_of(refusal));
     if global {
         let formatter = call.globals.formatter.unwrap_or(Formatter::Table);
         let columns = [if of_users { "user" } else { "vhost" }, "limits"].map(str::to_owned);
         let is_blank = reply.rows.is_empty() && formatter == Formatter::Table;
         print(&if is_blank { "\n".to_owned() } else { format::rows(formatter, &columns, &reply.rows, call.headers()) });
-        return Exit::Ok;
+        return exit;
     }
     let limits = reply.rows.first().and_then(|row| row.get("limits")).and_then(Value::as_str);
     match (limits, of_users || call.formatter().is_for_programs()) {
@@ -56,5 +57,5 @@ pub async fn list(call: &Call, owner: Owner) -> Exit {
         (None, true) => print("{}\n"),
         (None, false) => print("\n"),
     }
-    Exit::Ok
+    exit
 }

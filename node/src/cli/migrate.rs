@@ -122,7 +122,7 @@ impl warren_migrate::Target for Cluster<'_> {
     }
 
     fn import(&mut self, document: &str, via: Option<&str>) -> Result<Vec<String>, TargetError> {
-        let reply = self.call(via, "import_definitions", &json!({"document": document}))?;
+        let reply = self.call(via, "import_definitions", &json!({"document": document, "allow-skips": true}))?;
         let Some(error) = reply.refusal else {
             return Ok(serde_json::from_value(reply.value["notices"].clone()).unwrap_or_default());
         };

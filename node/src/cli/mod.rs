@@ -49,7 +49,7 @@ use warren_arguments::{self as arguments, Globals};
 
 use crate::process::exit::Exit;
 use crate::process::output::print;
-use commands::{Command, DryRun, Flow, Kind};
+use commands::{Command, Flow, Kind};
 use target::Target;
 use validation::{REQUIRED, Refused};
 
@@ -90,8 +90,9 @@ pub fn run(tool: Tool, words: impl IntoIterator<Item = String>) -> Exit {
         return Exit::Ok;
     }
     match Call::new(tool, command, arguments) {
+        Ok(call) if call.globals.validate => call.validate(),
         Ok(call) if relocation::handles(&call) => block_on(relocation::run(&call)),
-        Ok(call) if call.globals.dry_run && !matches!(command.dry_run, DryRun::Own) => call.rehearse(),
+        Ok(call) if call.globals.dry_run => call.rehearse(),
         Ok(call) => call.run(),
         Err(Refused::Usage(error)) => usage::wrong(tool, Some(command), &error.to_string()),
         Err(Refused::Data(why)) => {

@@ -16,8 +16,11 @@ use crate::process::output::print;
 impl Call {
     /// Prints a reply.
     pub(super) fn show(&self, reply: NodeReply) -> Exit {
+        // A dry run prints its plan before its refusal. JSON has both in one document.
+        let has_plan = self.globals.dry_run && !reply.value.is_null() && !self.formatter().is_json();
         if let Some(refusal) = &reply.refusal
             && reply.rows.is_empty()
+            && !has_plan
         {
             return self.refused_with(refusal, &reply.value);
         }

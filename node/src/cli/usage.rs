@@ -78,15 +78,18 @@ fn global_options(command: &Command) -> String {
     }
 
     let rehearsal = match command.dry_run {
-        DryRun::Arguments if command.flow == Flow::Rebalance => "With --replicas, only lists the moves",
-        DryRun::Arguments => "Only checks the command line, and asks no node",
-        DryRun::Validate(_) | DryRun::Definitions => "Only checks the input, as far as that needs no node",
+        DryRun::Unsupported if command.flow == Flow::Rebalance => "With --replicas, only lists the moves",
+        DryRun::Unsupported if command.only_reads() => "Has no effect: the command changes nothing",
+        DryRun::Unsupported => "Is refused: the command has no dry run",
         DryRun::FlagPlan => "Only lists the flags that would be enabled",
         DryRun::ConversionPlan => "Only shows what the conversion would change",
-        DryRun::RemovalPlan => "Only shows what would be deleted",
-        DryRun::Own => "Asks the cluster what would happen, and changes nothing",
+        DryRun::RemovalPlan | DryRun::JoinPlan => "Only shows what would be deleted",
+        DryRun::Rehearsal | DryRun::Query(_) | DryRun::ImportPlan | DryRun::Own => {
+            "Asks the cluster what would happen, and changes nothing"
+        }
     };
-    format!("{text}\n  --dry-run                {rehearsal}")
+    text += &format!("\n  --dry-run, --preview     {rehearsal}");
+    text + "\n  --validate               Only checks the input, as far as that needs no node"
 }
 
 /// A command line to copy. It names the tool that was asked, because `grow` and `shrink` differ between tools.
@@ -134,6 +137,7 @@ pub fn beginning(tool: Tool, prefix: &str) -> String {
         "--quiet",
         "--silent",
         "--timeout",
+        "--validate",
         "--vhost",
     ];
     let mut names: Vec<&str> = match prefix.starts_with('-') {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 use warren_arguments::{self as arguments, Arguments};
 
-use super::commands::{Command, Kind};
+use super::commands::{Command, DryRun, Kind};
 use super::error::{InputError, UsageError};
 use super::format::Formatter;
 use super::hidden_input::HiddenInput;
@@ -53,7 +53,10 @@ impl Call {
             return Err(UsageError::MissingOption { option: missing }.into());
         }
 
-        let command = command.preview.filter(|_| args.contains_key("preview")).unwrap_or(command);
+        let command = match command.dry_run {
+            DryRun::Query(query) if globals.dry_run && !globals.validate => query,
+            _ => command,
+        };
         let rest = bind(command, &words, &mut args)?;
         if let Some(prepare) = command.prepare {
             prepare(&mut Input { globals: &mut globals, words: &words, args: &mut args })?;

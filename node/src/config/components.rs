@@ -80,7 +80,7 @@ pub fn node_config_of(node: &NodeName, settings: &Settings, node_dir: &Path, sec
             keeps_client_version: settings.handshake.compatibility != warren_amqp091::Compatibility::None,
         },
         loads_definitions: !settings.definitions.paths.is_empty(),
-        target_cluster_size: usize::try_from(settings.cluster.target_size_hint).unwrap_or(usize::MAX),
+        target_cluster_size: usize::try_from(settings.cluster.target_size_hint.unwrap_or(1)).unwrap_or(usize::MAX),
         passwords: settings.passwords.clone(),
         statistics: settings.statistics,
         interceptors: settings.interceptors,

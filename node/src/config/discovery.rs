@@ -51,7 +51,7 @@ pub struct Kubernetes {
     /// The ordinal of the first pod.
     pub ordinal_start: u64,
     /// How many of the first pods must run, all without data, before the seed forms a cluster.
-    pub min_pods: u64,
+    pub min_pods: Option<u64>,
 }
 
 impl Kubernetes {
@@ -64,8 +64,9 @@ impl Kubernetes {
         problems: &mut Vec<Problem>,
         warnings: &mut Vec<Problem>,
     ) {
-        let size = settings.cluster.target_size_hint;
-        let siblings = (self.ordinal_start..self.ordinal_start + size.max(self.min_pods).max(MIN_ASKED_PODS))
+        let size = settings.cluster.target_size_hint.unwrap_or(1);
+        let min_pods = self.min_pods.unwrap_or(settings.expected_nodes() as u64 / 2 + 1);
+        let siblings = (self.ordinal_start..self.ordinal_start + size.max(min_pods).max(MIN_ASKED_PODS))
             .filter_map(|ordinal| sibling(node, ordinal))
             .filter(|node| self.seed.as_ref().is_none_or(|seed| seed.node != *node))
             .map(|node| Seed { node, port: settings.peer.port });
@@ -73,8 +74,8 @@ impl Kubernetes {
 
         // A seed whose name has no ordinal knows no other pod, and would wait for ever.
         let known = settings.cluster.pods.len();
-        settings.cluster.min_pods = usize::try_from(self.min_pods).unwrap_or(usize::MAX).min(known);
-        if known == 1 && self.min_pods > 1 {
+        settings.cluster.min_pods = usize::try_from(min_pods).unwrap_or(usize::MAX).min(known);
+        if known == 1 && self.min_pods.is_some_and(|given| given > 1) {
             let text = format!("cluster_formation.k8s.min_pods has no effect: `{node}` is not a StatefulSet's name");
             warnings.push(Problem::new(Origin::File("configuration".into()), text));
         }
@@ -102,14 +103,18 @@ fn sibling(node: &NodeName, ordinal: u64) -> Option<NodeName> {
 }
 
 impl Settings {
+    /// How many nodes discovery expects. A blank node that is alone cannot tell a new cluster from one whose members are
+    /// down, so only the configuration can say that one node is all.
+    pub fn expected_nodes(&self) -> usize {
+        self.cluster.target_size_hint.map_or(2, |hint| usize::try_from(hint).unwrap_or(usize::MAX))
+    }
+
     /// How a blank node treats the peers that it finds.
     pub fn discovery(&self) -> Discovery {
         match (&self.cluster.dns, self.cluster.pods.first()) {
-            (Some(hostname), _) => Discovery::Dns {
-                hostname: hostname.clone(),
-                port: self.peer.port,
-                target_size: usize::try_from(self.cluster.target_size_hint).unwrap_or(usize::MAX),
-            },
+            (Some(hostname), _) => {
+                Discovery::Dns { hostname: hostname.clone(), port: self.peer.port, target_size: self.expected_nodes() }
+            }
             (None, Some(seed)) => {
                 let others = self.cluster.pods.iter().take(self.cluster.min_pods).skip(1);
                 Discovery::Seed {

@@ -94,6 +94,7 @@ const INERT: &[InertKey] = &[
     ("management_agent.**", any, Why::NotYet),
     ("prometheus.**", any, Why::NotYet),
     ("http_dispatch.**", any, Why::NotYet),
+    ("definitions.skip_if_unchanged", boolean, Why::NoMeaning),
     ("definitions.https.**", any, Why::NotYet),
     ("definitions.tls.**", any, Why::NotYet),
     ("deprecated_features.permit.*", boolean, Why::NotYet),

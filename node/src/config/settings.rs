@@ -233,8 +233,6 @@ pub struct Limits {
 pub struct Definitions {
     /// Files, and directories of them.
     pub paths: Vec<PathBuf>,
-    /// Whether they are left alone where they are those of the last import.
-    pub skip_if_unchanged: bool,
     /// How that is told.
     pub hash: DefinitionsHash,
 }
@@ -330,7 +328,7 @@ pub struct Cluster {
     /// What this node is called besides.
     pub node_tags: BTreeMap<String, String>,
     /// How many nodes the cluster is meant to have.
-    pub target_size_hint: u64,
+    pub target_size_hint: Option<u64>,
 }
 
 /// When the node is short of memory or disk.

@@ -23,6 +23,7 @@ use warren_management::history::AuditSink;
 
 use self::audit::AuditFile;
 pub use self::file::LogFile;
+pub use self::output::muted;
 use self::output::{Destination, ExchangeBacklog, Output, OutputLayer, WriteLine};
 use self::spool::Spool;
 use crate::config::settings::{Log, LogLevel, LogOutput};

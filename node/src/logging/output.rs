@@ -77,11 +77,24 @@ pub struct Output {
     throttle: Mutex<Throttle>,
 }
 
+tokio::task_local! {
+    static MUTED: ();
+}
+
+/// Runs `work` without its log lines. A dry run would otherwise log changes that were made only to a copy.
+pub async fn muted<T>(work: impl Future<Output = T>) -> T {
+    MUTED.scope((), work).await
+}
+
 /// Hands the events of `tracing` to an output.
 pub struct OutputLayer(pub Arc<Output>);
 
 impl<S: Subscriber> Layer<S> for OutputLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if MUTED.try_with(|()| ()).is_ok() {
+            return;
+        }
+
         let OutputLayer(output) = self;
         let line = Line::new(event, &output.style);
         let is_from_client = is_client_problem(event.metadata());

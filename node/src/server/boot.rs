@@ -200,7 +200,7 @@ impl Server {
         state.set_phase("importing definitions");
         notify::tell("STATUS=importing definitions");
         let imported = tokio::select! {
-            imported = definitions.import(broker, self.configuration.settings.definitions.skip_if_unchanged) => imported,
+            imported = definitions.import(broker) => imported,
             () = signals.stop() => return Ok(Some(Transition::Exit)),
             transition = state.requested() => return Ok(Some(transition)),
         };

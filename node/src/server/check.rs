@@ -138,12 +138,13 @@ async fn check_definitions(
     }
 
     // The secret would only encrypt URIs in the copy, which is thrown away.
-    let config = node_config(configuration, &data_dir::node_dir(dir, node), "");
+    let data = data_dir::node_dir(dir, node);
+    let config = node_config(configuration, &data, "");
     let rehearsal = match contents {
         Some(contents) => Rehearsal::of_member(config, contents).await?,
         None => Rehearsal::of_unknown_cluster(config)?,
     };
-    Ok(definitions.rehearse(&rehearsal, settings.definitions.skip_if_unchanged).await?)
+    Ok(definitions.rehearse(&rehearsal, &data).await?)
 }
 
 /// The node's own directory and that of its queues, without links.

@@ -98,7 +98,7 @@ impl Cluster {
     /// Imports into the running nodes. Nodes that import at boot would lack the default user, which the URLs name.
     fn import(&self, file: &Path) -> Result<(), Error> {
         let output = Command::new(&*INSTALLED)
-            .args(["ctl", "--quiet", "import_definitions"])
+            .args(["ctl", "--quiet", "import_definitions", "--allow-skips"])
             .arg(std::path::absolute(file)?)
             .envs(&self.variables)
             .stdin(Stdio::null())

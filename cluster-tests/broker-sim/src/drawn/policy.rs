@@ -1,6 +1,7 @@
 //! Gives one queue a policy of its own.
 
 use serde_json::{Value, json};
+use warren_broker::changes::{Mode, PolicyEdit};
 use warren_broker::operations::Actor;
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
@@ -8,16 +9,25 @@ use warren_broker::policy::Kind;
 use crate::trace::{note, violation};
 use crate::world::{Attempt, World};
 
-/// The policy also applies to queues whose names go on with `@`.
+/// The policy also applies to queues whose names go on with `@`. It is forced, since the queue's owner means
+/// its limits to take effect at once.
 pub async fn set(world: &World, name: &str, definition: Value) -> Attempt {
     note!("{name} gets the policy {definition}");
     let pattern = format!("^{name}(@|$)");
     let apply_to = "queues".into();
     let spec = PolicySpec { vhost: "/".into(), name: name.into(), pattern, apply_to, priority: 1, definition };
-    let set = world.operate(world.any_node(), |broker| async move {
-        broker.parameters().set_policy(&Actor::Operator, Kind::Policy, spec).await
-    });
-    set.await
+    change(world, world.any_node(), Kind::Policy, PolicyEdit::Set(spec), Mode::Force).await
+}
+
+/// Removes a policy through `node`, unless that would lose messages.
+pub async fn clear(world: &World, node: usize, kind: Kind, name: &str) -> Attempt {
+    change(world, node, kind, PolicyEdit::Clear { vhost: "/".into(), name: name.into() }, Mode::Safe).await
+}
+
+pub async fn change(world: &World, node: usize, kind: Kind, edit: PolicyEdit, mode: Mode) -> Attempt {
+    let change = world
+        .operate(node, move |broker| async move { broker.change_policy(&Actor::Operator, kind, edit, mode).await });
+    change.await.map(drop)
 }
 
 /// Adds the keys that keep a classic queue on one node, if the configuration does not.

@@ -170,10 +170,7 @@ async fn await_nothing_left(world: &World) -> Attempt {
 }
 
 async fn clear_policy(world: &World) -> Attempt {
-    let clear = world.operate(0, |broker| async move {
-        broker.parameters().clear_policy(&Actor::Operator, Kind::Policy, "/", "federate").await
-    });
-    clear.await
+    crate::drawn::policy::clear(world, 0, Kind::Policy, "federate").await
 }
 
 async fn publish_in_outage(world: &World, numbers: Range<u64>) -> Attempt {

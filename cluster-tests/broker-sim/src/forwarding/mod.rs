@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
-use warren_broker::definitions::{Count, Document};
+use warren_broker::definitions::{Count, Document, ImportOptions};
 use warren_broker::operations::Actor;
 use warren_client::Uri;
 use warren_client::amqp091::{Client, Event};
@@ -32,8 +32,9 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn import(world: &World, node: usize, definitions: &Value) -> Attempt {
     let document = Document::parse(definitions.to_string().as_bytes())?;
-    let import =
-        world.operate(node, |broker| async move { broker.import_definitions(document, &Count::default()).await });
+    let import = world.operate(node, |broker| async move {
+        broker.import_definitions(&Actor::Operator, document, ImportOptions::default(), &Count::default()).await
+    });
     import.await.map(drop)
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
-use warren_broker::operations::Actor;
 use warren_broker::policy::Kind;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::ConfirmSelect;
@@ -47,13 +46,6 @@ pub async fn expect_depth(world: &World, node: usize, queue: &'static str, expec
     }
 }
 
-async fn clear_policy(world: &World, node: usize, policy: &'static str) -> Attempt {
-    let clear = world.operate(node, |broker| async move {
-        broker.parameters().clear_policy(&Actor::Operator, Kind::Policy, "/", policy).await
-    });
-    clear.await
-}
-
 /// Returns while [`LONE`] is still cut off, and the queue has more messages than its former limit.
 async fn lift_limit_in_partition(world: &World) -> Attempt {
     policy::set(world, JOBS, json!({"max-length": 5})).await?;
@@ -61,7 +53,7 @@ async fn lift_limit_in_partition(world: &World) -> Attempt {
 
     inject(world, Fault::Isolate, LONE, 2 * SETTLE.as_millis() as u64).await;
     sleep(SETTLE).await;
-    clear_policy(world, 1, JOBS).await?;
+    policy::clear(world, 1, Kind::Policy, JOBS).await?;
     sleep(TICK).await;
     fill(1, JOBS, MESSAGES).await
 }

@@ -212,7 +212,7 @@ pub async fn restart_amid_prune(world: &World) -> Attempt {
 
         let queue = name.clone();
         let prune = world.operate(pruner, |broker| async move {
-            let conditions = DeleteConditions { if_empty: true, counts_all: true, if_unused: true };
+            let conditions = DeleteConditions { if_empty: true, needs_all_replicas: true, if_unused: true };
             broker.topology().delete_queue_as(&Actor::Operator, "/", &queue, conditions, Duration::from_secs(10)).await
         });
         let publish = async {

@@ -7,6 +7,7 @@ pub mod commits;
 pub mod deferrals;
 pub mod gates;
 mod job_queues;
+mod limits;
 mod mirroring;
 mod mqtt;
 mod operator;
@@ -128,6 +129,7 @@ pub async fn start(world: Rc<World>) {
             Workload::Bindings => bindings::start(world, name).await,
             Workload::Users => world.spawn_duty(users::run(Rc::clone(world))),
             Workload::Operator => {
+                limits::start(world).await;
                 world.spawn_duty(operator::run(Rc::clone(world)));
                 world.spawn_duty(crate::careless::run(Rc::clone(world)));
             }

@@ -3,13 +3,14 @@
 use std::rc::Rc;
 
 use serde_json::json;
-use warren_broker::operations::Actor;
+use warren_broker::changes::{Mode, PolicyEdit};
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
 use warren_broker::replicas::MemberError;
 use warren_metastore::records::QueueKind;
 
 use crate::bystanders;
+use crate::drawn::policy;
 use crate::health::{Incident, Needs};
 use crate::node::{HOSTS, name};
 use crate::system::now;
@@ -44,18 +45,12 @@ async fn set_policy(world: &World) -> Attempt {
         definition: json!({"max-length": world.number(100_000..200_000), "message-ttl": DAY_MS}),
     };
     note!("an operator policy is set");
-    let set = |broker: std::sync::Arc<warren_broker::Broker>| async move {
-        broker.parameters().set_policy(&Actor::Operator, Kind::Operator, spec).await
-    };
-    world.operate(world.any_node(), set).await
+    policy::change(world, world.any_node(), Kind::Operator, PolicyEdit::Set(spec), Mode::Safe).await
 }
 
 async fn clear_policy(world: &World) -> Attempt {
     note!("an operator policy is cleared");
-    let clear = world.operate(world.any_node(), |broker| async move {
-        broker.parameters().clear_policy(&Actor::Operator, Kind::Operator, "/", POLICY).await
-    });
-    clear.await
+    policy::clear(world, world.any_node(), Kind::Operator, POLICY).await
 }
 
 /// A replicated queue, and the nodes of its members, as some node knows them.

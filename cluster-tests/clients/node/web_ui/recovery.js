@@ -180,6 +180,22 @@ module.exports = {
     for (const queue of ['spare.a', 'spare.b']) await channel.deleteQueue(queue);
   },
 
+  async 'definitions that would drop messages are imported only after a warning'(ui) {
+    const channel = await ui.connect(1);
+    await channel.assertQueue('plenty');
+    await fill(channel, 'plenty', ['a', 'b', 'c']);
+    const policy = { vhost: '/', name: 'few', pattern: '^plenty$', priority: 9, definition: { 'max-length': 1 } };
+    const buffer = Buffer.from(JSON.stringify({ policies: [policy] }));
+    await ui.open('');
+    await ui.click('Import definitions');
+    await ui.dialog.getByLabel('File').setInputFiles({ name: 'few.json', mimeType: 'application/json', buffer });
+    await ui.submit('Would drop 2 of its messages');
+    assert.equal((await channel.checkQueue('plenty')).messageCount, 3);
+    await ui.submit();
+    await ui.api('DELETE', ['policies', '/', 'few']);
+    await channel.deleteQueue('plenty');
+  },
+
   async 'exported messages are imported into another queue'(ui) {
     const channel = await ui.connect(1);
     await fill(channel, 'orders', [ORDER]);

@@ -61,7 +61,7 @@ def test_a_policy_drops_what_its_preview_says_and_the_record_outlasts_restarts(n
 
     command = ["set_policy", "cap", "^in", '{"max-length": 2}', "--priority", "1"]
     before = node.history(category="admin")
-    preview = json.loads(node.ctl(*command, "--preview", "--formatter", "json").stdout)
+    preview = json.loads(node.ctl(*command, "--force", "--preview", "--formatter", "json").stdout)
     assert [(row["name"], row["loses_policy"] or None, row["dropped"], row["changes"]) for row in preview] == [
         ("in.quorum", "retries", 5, ["delivery-limit: 3 -> unset", "max-length: unset -> 2"]),
         ("in.classic", None, 3, ["max-length: unset -> 2"]),
@@ -69,7 +69,7 @@ def test_a_policy_drops_what_its_preview_says_and_the_record_outlasts_restarts(n
     ]
     assert node.history(category="admin") == before
 
-    node.ctl(*command)
+    node.ctl(*command, "--force")
     until(lambda: drops(node) == {"in.quorum": 5, "in.classic": 3})
     assert 'rabbitmq_queue_messages_dropped_total{vhost="/",queue="in.quorum",reason="maxlen"} 5' in scrape(metrics_port, "per-object")
 
@@ -105,7 +105,7 @@ def test_deletions_alarms_and_errors_have_their_details(node: Broker) -> None:
             channel.connection.channel().queue_declare("invoices", passive=True)
     channel.connection.close()
 
-    node.ctl("set_policy", "tidy", "^unused", '{"expires": 1}')
+    node.ctl("set_policy", "tidy", "^unused", '{"expires": 1}', "--force")
     until(lambda: len(node.history(category="routine")) == 2)
     expired = {entry["name"]: entry["details"].get("messages") for entry in node.history(category="routine")}
     assert expired == {"unused.classic": 1, "unused.quorum": 2}

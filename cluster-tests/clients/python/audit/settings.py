@@ -23,6 +23,10 @@ def test_a_policy_that_misses_its_queues_is_set_with_a_warning_and_a_finding(nod
     node.api("PUT", "queues/%2F/orders.eu", {"durable": True, "arguments": {"x-queue-type": "quorum"}})
     assert findings() == []
 
+    routed = ("set_policy", "limit", "^orders", '{"delivery-limit": 5, "dead-letter-exchange": "dead", "max-length": 9}')
+    assert "only its dead-letter route to classic queues" in node.ctl(*routed).stderr
+    assert findings() == ["ineffective_policy"]
+
     retries = ("set_policy", "limit", "^orders", '{"delayed-retry-type": "all"}')
     assert "lack a delayed-retry-min" in node.ctl(*retries).stderr
     node.api("PUT", "queues/%2F/orders.us", {"durable": True, "arguments": {"x-queue-type": "quorum", "x-delayed-retry-min": 5}})

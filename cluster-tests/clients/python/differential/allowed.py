@@ -175,6 +175,17 @@ def stream_in_use(difference: Difference) -> bool:
     return answered(difference, "200", f"406 .*queue '{STREAM}' .* (in use|not empty)")
 
 
+@rule("Conditional delete of a classic queue")
+def unacknowledged_count(difference: Difference) -> bool:
+    return answered(difference, "20", "40[06] .*not empty") and mentions(difference.steps, "basic.(get|consume)")
+
+
+@rule("Exclusive consumers")
+def exclusive_consumer(difference: Difference) -> bool:
+    is_refused = answered(difference, "200", "(403 .*in exclusive use|540 .*exclusive consumers)")
+    return is_refused and mentions(difference.steps, "quorum|stream", "'exclusive': True")
+
+
 @rule("Default exchange as an alternate")
 def default_alternate(difference: Difference) -> bool:
     routing = about_messages(difference) or answered(difference, "200", "200") and "/publish'" in str(difference.steps[-1])

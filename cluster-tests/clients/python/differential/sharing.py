@@ -133,5 +133,5 @@ class Sharing(Generator):
             Step("basic.recover", {"requeue": True}, channel),
             Step("queue.declare", self.declared[queue], channel),
             Step(self.pick(["queue.purge", "queue.purge", "queue.delete"]), {"queue": queue}, channel),
-            Step(self.pick(["PUT", "PUT", "DELETE"]), {"path": path("policies", VHOST, "p0"), "body": policy}),
+            Step(self.pick(["PUT", "PUT", "DELETE"]), {"path": path("policies", VHOST, "p0") + "?force=true", "body": policy}),
         ])  # fmt: skip

@@ -80,12 +80,12 @@ class Drill:
         def has_grown() -> bool:
             try:
                 survivor.run("queues", "grow", node.name, "all")
-            except Failed:
-                # RabbitMQ's command gives up when a busy queue is slow to reply, and its operator would repeat it.
-                if not isinstance(survivor, RabbitNode):
+            except Failed as error:
+                # The command fails when a busy queue is slow to reply, and an operator would repeat it.
+                if not isinstance(survivor, RabbitNode) and "failed for" not in str(error):
                     raise
 
-            # The command can succeed although it has failed for some queues.
+            # RabbitMQ's command can succeed although it has failed for some queues.
             return all(len(members(survivor, traffic.queue)) == NODES for traffic in self.traffic)
 
         def is_seen() -> bool:

@@ -126,7 +126,7 @@ class Site:
 
     def policy(self, pattern: str, name: str = "p", **keys: Any) -> None:
         definition = dashed(keys or {"federation_upstream_set": "all"})
-        self.api("PUT", f"policies/{self.v}/{name}", {"pattern": pattern, "definition": definition})
+        self.api("PUT", f"policies/{self.v}/{name}?force=true", {"pattern": pattern, "definition": definition})
 
     def links(self, count: int, status: str = "running") -> list[dict]:
         return until(

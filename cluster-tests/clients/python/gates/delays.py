@@ -94,7 +94,7 @@ def test_a_holding_queue_belongs_to_its_exchange(case: Case) -> None:
         bypass = {"vhost": case.vhost, "source": "amq.fanout", "destination": "amq.delayed.later", "destination_type": "queue", "routing_key": ""}
         json.dump({"exchanges": exchanges, "bindings": [bypass]}, file)
         file.flush()
-        case.ctl("import_definitions", file.name, node=0)
+        case.ctl("import_definitions", file.name, "--allow-skips", node=0)
     becomes(lambda: len(case.queues()), 3)
     equal(http(case, "definitions/{}")["bindings"], [])
     case.ctl("set_permissions", "-p", case.vhost, "guest", "", "", r"^amq\.", node=0)

@@ -98,7 +98,7 @@ def test_at_most_once_drops_the_waiting_letters_and_later_ones(case: Case) -> No
         reject(case, source(case, kind, dead_letter_exchange="absent"), DIGITS)
     becomes(lambda: case.queues("messages_dlx"), {"classic": 10, "quorum": 10})
 
-    case.ctl("set_policy", "-p", case.vhost, "drop", "^(classic|quorum)$", json.dumps({"dead-letter-strategy": "at-most-once"}))
+    case.ctl("set_policy", "-p", case.vhost, "drop", "^(classic|quorum)$", json.dumps({"dead-letter-strategy": "at-most-once"}), "--force")
     source(case, "mirrored", dead_letter_exchange="absent", dead_letter_strategy="at-most-once")
     for kind in KINDS:
         reject(case, kind, DIGITS if kind == "mirrored" else ["later"])

@@ -56,6 +56,30 @@ def test_an_import_overwrites_only_what_is_mutable(case: Case) -> None:
     has(case.get("policies/$/p"), **policy)
 
 
+def test_a_change_that_drops_messages_is_a_conflict(case: Case) -> None:
+    case.queue("q")
+    for _ in range(3):
+        case.publish("q")
+    policy = {"name": "p", "pattern": "q", "priority": 0, "definition": {"max-length": 1}}
+    parameter = {"value": {key: value for key, value in policy.items() if key != "name"}}
+    changes = [("PUT policies/$/p", policy), ("PUT parameters/operator_policy/$/p", parameter), ("POST definitions/$", {"policies": [policy]})]
+    for request, body in changes:
+        refusal = case.expect(409, request, body)
+        assert refusal["error"] == "needs_force" and "Would drop 2" in refusal["reason"] and refusal["reason"].endswith("--force"), refusal
+        has(case.expect(200, f"{request}?dry_run=true", body), needs_force=True, dropped_total=2, refusal=refusal["reason"])
+        has(case.expect(200, f"{request}?dry_run=true&force=true", body), needs_force=True, refusal=None)
+        case.expect(400, f"{request}?dry-run=true&force=true", body)
+    case.expect(400, "DELETE queues/$/q?dry_run=true")
+    equal(case.get("policies/$"), [])
+
+    case.expect(201, "PUT policies/$/p?force=true", policy)
+    case.expect(204, "PUT policies/$/p", policy)
+
+
+def test_the_objects_of_several_vhosts_are_not_merged(case: Case) -> None:
+    case.expect(400, "POST definitions/$", {"queues": [{"vhost": vhost, "name": "q"} for vhost in ["a", "b"]]})
+
+
 def test_an_importer_may_use_the_vhosts_that_it_creates(case: Case) -> None:
     importer, name = case.user("i", "administrator", None), f"{case.vhost}-i"
     narrow = {"user": name, "vhost": f"{case.vhost}-narrow", "configure": "", "write": "", "read": "a"}

@@ -96,6 +96,17 @@ def stateful_set(s: Scenario) -> None:
         s.check("the first pod rejoins with a new volume", "kept" in pods.ctl(0, "list_vhosts"))
 
 
+def lone_pod_waits_by_default(s: Scenario) -> None:
+    for lines in [["peer_discovery_backend = k8s"], ["peer_discovery_backend = dns", "dns.hostname = mq.test"]]:
+        with Pods(s, *lines) as pods:
+            pods.publish(0)
+            pods.start(0)
+            pods.await_log(0, "waiting for the other", times=2)
+            pods.publish(0, 1)
+            pods.start(1)
+            pods.await_cluster(0, 1)
+
+
 def first_pod_starts_alone(s: Scenario) -> None:
     with Pods(s, "peer_discovery_backend = k8s", "k8s.min_pods = 2", "target_cluster_size_hint = 4") as pods:
         pods.publish(0, 1, 2, 3)
@@ -127,6 +138,7 @@ def body(s: Scenario) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     stale_record(s)
     stateful_set(s)
+    lone_pod_waits_by_default(s)
     first_pod_starts_alone(s)
 
 

@@ -86,7 +86,7 @@ def test_a_new_limit_ttl_and_dead_letter_route_are_in_force_at_once(case: Case) 
         declare(case, queue, {"x-max-length": 9, "x-dead-letter-exchange": "nowhere"})
         fill(case, queue, range(5))
         patch = {"x-max-length": 3, "x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
-        assert "Would dead-letter 2 of its messages" in change(case, queue, patch, "--dry-run")
+        assert "Would dead-letter 2 of its messages" in change(case, queue, patch, "--dry-run", fails="needs --force")
         change(case, queue, patch, fails="needs --force")
         equal(case.depth(queue), 5)
 
@@ -116,7 +116,7 @@ def test_waiting_dead_letters_keep_their_guarantee_unless_forced(case: Case) -> 
     becomes(lambda: case.queues("messages_dlx")["quorum"], 3)
     for name in at_least_once:
         assert "may drop waiting dead letters" in api(case, "PATCH", "quorum/arguments", 400, **dict.fromkeys([name]))["reason"]
-    assert "Would drop the waiting dead letters" in change(case, "quorum", {"x-overflow": None}, "--dry-run")
+    assert "Would drop the waiting dead letters" in change(case, "quorum", {"x-overflow": None}, "--dry-run", "--force")
 
     case.queue("dead", queue_type="classic")
     change(case, "quorum", {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
@@ -202,7 +202,7 @@ def test_an_import_changes_queues_only_if_asked_and_checks_them_all_first(case: 
     update = ["import_definitions", str(file), "--update-arguments"]
 
     ctl(case, "import_definitions", str(file))
-    assert "x-max-length: 5 -> none" in ctl(case, *update, "--dry-run")
+    assert "x-max-length: 5 -> none" in ctl(case, *update, "--dry-run", fails="needs --force")
     ctl(case, *update, fails="adds or lowers 'x-expires'")
     equal([listed(case, queue) for queue in wanted], [old, old])
 

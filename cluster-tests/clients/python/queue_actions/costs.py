@@ -43,13 +43,13 @@ def test_messages_with_deadlines_keep_a_route_unless_forced(case: Case) -> None:
         fill(case, queue, range(4))
         for patch in [dict.fromkeys(RETRY), {"x-dead-letter-routing-key": None}, {"x-dead-letter-routing-key": "absent"}]:
             change(case, queue, patch, fails="would have been dead-lettered, so it needs --force")
-        assert "Would drop up to 4 of its messages when they expire" in change(case, queue, dict.fromkeys(RETRY), "--dry-run")
+        assert "Would drop up to 4 of its messages when they expire" in change(case, queue, dict.fromkeys(RETRY), "--dry-run", "--force")
 
         change(case, queue, {"x-dead-letter-routing-key": "other", "x-message-ttl": None})
         change(case, queue, dict.fromkeys(RETRY), fails="needs --force")
         equal(drain(case, queue), [0, 1, 2, 3])
         fill(case, queue, [4])
-        becomes(lambda queue=queue: "Would drop" in change(case, queue, dict.fromkeys(RETRY), "--dry-run"), False)
+        becomes(lambda queue=queue: "Would drop" in change(case, queue, dict.fromkeys(RETRY), "--dry-run", "--force"), False)
         change(case, queue, dict.fromkeys(RETRY))
 
 
@@ -61,7 +61,7 @@ def test_a_delivery_limit_that_a_held_message_has_passed_needs_force(case: Case)
     assert case.channel.basic_get("quorum")[0]
 
     change(case, "quorum", {"x-delivery-limit": 2}, fails="delivery limit that messages may have passed")
-    assert "passed the new delivery limit" in ctl(case, "set_policy", "few", "^quorum", '{"delivery-limit": 2}', "--preview")
+    assert "passed the new delivery limit" in ctl(case, "set_policy", "few", "^quorum", '{"delivery-limit": 2}', "--preview", fails="needs --force")
     change(case, "quorum", {"x-delivery-limit": 3})
 
 
@@ -71,7 +71,7 @@ def test_dead_letters_are_promised_only_as_far_as_a_target_takes_them(case: Case
     fill(case, "quorum", range(9))
 
     def effect(*options: str) -> str:
-        return change(case, "quorum", {"x-max-length": 1}, *options)
+        return change(case, "quorum", {"x-max-length": 1}, "--force", *options)
 
     assert "which has no route for them. They wait for one." in effect("--dry-run")
     change(case, "quorum", {"x-dead-letter-strategy": "at-most-once"})
@@ -82,7 +82,7 @@ def test_dead_letters_are_promised_only_as_far_as_a_target_takes_them(case: Case
     assert "Would drop 8 of its messages, because the queues behind exchange 'amq.fanout' are full" in effect("--dry-run")
 
     change(case, "classic-dead", {"x-max-length": None})
-    assert "Dead-lettered 8 of its messages" in effect("--force")
+    assert "Dead-lettered 8 of its messages" in effect()
     becomes(lambda: case.depth("classic-dead"), 11)
 
 
@@ -95,7 +95,7 @@ def test_queues_that_change_together_share_the_room_of_their_target(case: Case, 
 
     queues = [{"name": queue, "arguments": {**RETRY, "x-dead-letter-routing-key": "classic-dead"}} for queue in KINDS]
     words = [*importing(case, tmp_path, queues=queues), "--update-arguments"]
-    ctl(case, *words, fails="would have been dead-lettered, so it needs --force")
+    ctl(case, *words, fails="would have been dead-lettered")
     change(case, "classic-dead", {"x-max-length": 8})
     ctl(case, *words)
 
@@ -131,12 +131,12 @@ def test_clearing_a_policy_has_a_preview(case: Case) -> None:
         fill(case, queue, range(count))
 
     for kind in ["policy", "operator_policy"]:
-        rows: list[dict[str, Any]] = json.loads(ctl(case, f"clear_{kind}", "roomy", "--preview", "--formatter", "json"))
+        rows: list[dict[str, Any]] = json.loads(ctl(case, f"clear_{kind}", "roomy", "--preview", "--formatter", "json", fails="needs --force"))
         equal([(row["name"], row["loses_policy"], row["dropped"]) for row in rows], [("quorum", "roomy", 7), ("classic", "roomy", 3)])
         ctl(case, f"clear_{kind}", "absent", "--preview", fails="does not exist")
     equal([case.depth(queue) for queue in KINDS], [5, 9])
 
-    ctl(case, "clear_policy", "roomy")
+    ctl(case, "clear_policy", "roomy", "--force")
     becomes(lambda: [case.depth(queue) for queue in KINDS], [2, 2])
 
 
@@ -172,8 +172,8 @@ def test_an_imported_limit_waits_for_its_dead_letter_route_and_is_reported(case:
         queues=[{"name": "dead"}],
         bindings=[{"source": "dead", "destination": "dead", "destination_type": "queue"}],
     )
-    equal(ctl(case, *words, "--update-arguments", "--dry-run").count("Would dead-letter 3 of its messages to exchange 'dead'."), 2)
-    done = run_ctl(command(case, *words, "--update-arguments"))
+    equal(ctl(case, *words, "--force", "--dry-run").count("Would dead-letter 3 of its messages to exchange 'dead'."), 2)
+    done = run_ctl(command(case, *words, "--force"))
     equal(done.stderr.count("Dead-lettered 3 of its messages"), 2)
     becomes(lambda: case.depth("dead"), 6)
 
@@ -190,16 +190,13 @@ def test_a_dead_letter_route_is_followed_through_other_exchanges(case: Case, tmp
         bindings=[
             {"source": "third", "destination": "dead", "destination_type": "queue"},
             {"source": "first", "destination": "second", "destination_type": "exchange"},
-            # The import stops here, after its step.
-            {"source": "amq.direct", "destination": "dead", "destination_type": "neither"},
         ],
     )
-    ctl(case, *words, fails="is neither")
+    ctl(case, *words, "--force")
     becomes(lambda: case.depth("dead"), 6)
 
 
 def test_a_new_queue_takes_no_message_under_the_old_policies(case: Case, tmp_path: Path) -> None:
-    """The invalid binding stops the import while the new queue is bound, as a long import would linger there."""
     filled(case, 1)
     ctl(case, "set_policy", "all", ".", '{"max-length": 2}')
     words = importing(
@@ -207,9 +204,9 @@ def test_a_new_queue_takes_no_message_under_the_old_policies(case: Case, tmp_pat
         tmp_path,
         policies=[policy("all", {"max-length": 50, "dead-letter-exchange": "amq.fanout"}, pattern=".")],
         queues=[{"name": "new"}],
-        bindings=[{"source": "amq.direct", "destination": "new", "destination_type": kind} for kind in ["queue", "neither"]],
+        bindings=[{"source": "amq.direct", "destination": "new", "destination_type": "queue"}],
     )
-    ctl(case, *words, fails="is neither")
+    ctl(case, *words)
     fill(case, "new", range(9))
     equal(drain(case, "new"), list(range(9)))
 
@@ -222,9 +219,9 @@ def test_a_new_queue_on_a_dead_letter_route_has_its_own_policy_from_the_start(ca
         tmp_path,
         policies=[policy("cap", {"max-length": 1, "dead-letter-exchange": "amq.direct"}, 1), policy("own", {"max-length": 50}, 1, "^new")],
         queues=[{"name": "new"}],
-        bindings=[{"source": "amq.direct", "destination": "new", "destination_type": kind} for kind in ["queue", "neither"]],
+        bindings=[{"source": "amq.direct", "destination": "new", "destination_type": "queue"}],
     )
-    ctl(case, *words, fails="is neither")
+    ctl(case, *words)
     fill(case, "new", range(9))
     equal(drain(case, "new"), list(range(9)))
 
@@ -238,15 +235,17 @@ def test_a_binding_that_dead_letters_need_comes_together_with_its_queues_policy(
 
     ctl(case, *importing(case, tmp_path, **sections, bindings=bindings), fails="is neither")
     assert "new" not in case.queues("messages")
-    done = run_ctl(command(case, *importing(case, tmp_path, **sections, bindings=bindings[:1]), "--update-arguments"))
+    done = run_ctl(command(case, *importing(case, tmp_path, **sections, bindings=bindings[:1]), "--force"))
     equal(done.stderr.count("Dead-lettered 4 of its messages"), 2)
     becomes(lambda: case.depth("new"), 8)
 
 
-def test_a_plain_import_has_no_notices_about_backlogs(case: Case, tmp_path: Path) -> None:
+def test_a_forced_import_names_its_losses(case: Case, tmp_path: Path) -> None:
     filled(case, 5)
     words = importing(case, tmp_path, policies=[policy("cap", {"max-length": 2})])
-    equal(json.loads(ctl(case, *words, "--formatter", "json"))["notices"], [])
+    ctl(case, *words, fails="Would drop 3 of its messages")
+    notices = json.loads(ctl(case, *words, "--force", "--formatter", "json"))["notices"]
+    equal([notice.endswith("Dropped 3 of its messages.") for notice in notices], [True, True])
     becomes(lambda: [case.depth(queue) for queue in KINDS], [2, 2])
 
 

@@ -36,9 +36,9 @@ fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages()
     client.declare("dead", &[]);
     client.bind("dead", "amq.fanout");
     client.publish(("", "long"), 0..1000, 3000, PERSISTENT);
-    node.ctl_ok(&["set_policy", "short", "^long", r#"{"max-length": 100}"#]);
+    node.ctl_ok(&["set_policy", "short", "^long", r#"{"max-length": 100}"#, "--force"]);
     client.expect("dead", 0..900);
-    node.ctl_ok(&["set_operator_policy", "shorter", "^long", r#"{"max-length": 5}"#]);
+    node.ctl_ok(&["set_operator_policy", "shorter", "^long", r#"{"max-length": 5}"#, "--force"]);
     client.expect("dead", 900..995);
     node.ctl_ok(&["clear_operator_policy", "shorter"]);
     wait_for("the policy's own limit", amqp::REPLY_TIMEOUT, || {

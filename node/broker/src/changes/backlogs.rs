@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 use warren_cluster::peer_calls::{Method, PeerCalls};
@@ -14,7 +15,7 @@ use warren_proto::ids::{GroupId, NodeId};
 use crate::Broker;
 
 /// Asks a node for the backlogs of the queues that it leads.
-const BACKLOGS: Method<Request, Vec<(u64, Backlog)>> = Method::json("queues/backlogs");
+const BACKLOGS: Method<Request, Reply> = Method::json("queues/backlogs");
 /// How many queues one call names.
 const BATCH: usize = 2_000;
 /// How long the queues of a batch have to answer. This is longer than a leader election.
@@ -22,8 +23,11 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long one node has to reply, before all nodes are asked again.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Up to this many queues always confirm their leadership before they answer. That wakes an idle queue.
+const MAX_ALWAYS_CONFIRMED: usize = 256;
 
 type Backlogs = HashMap<GroupId, Backlog>;
+type Reply = Vec<(u64, Backlog)>;
 
 #[derive(Serialize, Deserialize)]
 struct Request {
@@ -32,23 +36,40 @@ struct Request {
 }
 
 impl Broker {
-    /// Returns the backlog of each queue in `groups` that answers. With `is_confirmed`, a backlog includes every
-    /// message that its queue had accepted when this call began.
-    pub(super) async fn backlogs(&self, groups: &[GroupId], is_confirmed: bool) -> Backlogs {
-        let mut found = Backlogs::new();
-        for batch in groups.chunks(BATCH) {
-            let _ = tokio::time::timeout(BATCH_TIMEOUT, self.read_batch(batch, is_confirmed, &mut found)).await;
+    /// Returns the backlog of each queue in `groups` that answers. It includes every message that the queue had
+    /// accepted when this call began.
+    pub(super) async fn backlogs(&self, groups: &[GroupId]) -> Backlogs {
+        let mut found = Backlogs::with_capacity(groups.len());
+        if groups.len() > MAX_ALWAYS_CONFIRMED {
+            let replies = join_all(groups.chunks(BATCH).map(|batch| self.ask_every_node(batch))).await;
+            replies.into_iter().flatten().flatten().for_each(|reply| keep_larger(&mut found, reply));
+        }
+
+        let missing: Vec<GroupId> = groups.iter().copied().filter(|group| !found.contains_key(group)).collect();
+        for batch in missing.chunks(BATCH) {
+            let _ = tokio::time::timeout(BATCH_TIMEOUT, self.read_batch(batch, &mut found)).await;
         }
         found
     }
 
-    async fn read_batch(&self, groups: &[GroupId], is_confirmed: bool, found: &mut Backlogs) {
+    /// Reads backlogs without waking their queues. A deposed leader may answer, but then its successor does too. So
+    /// this returns `None` unless every node has replied.
+    async fn ask_every_node(&self, groups: &[GroupId]) -> Option<Vec<Reply>> {
+        let nodes: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
+        if !nodes.iter().all(|node| self.metadata.is_up(*node)) {
+            return None;
+        }
+        let request = Request { groups: groups.iter().map(|group| group.0).collect(), is_confirmed: false };
+        join_all(nodes.into_iter().map(|node| self.ask_node(node, &request))).await.into_iter().collect()
+    }
+
+    async fn read_batch(&self, groups: &[GroupId], found: &mut Backlogs) {
         let mut missing = groups.to_vec();
         loop {
-            self.ask_leaders(&missing, is_confirmed, found).await;
+            self.ask_leaders(&missing, found).await;
 
             missing.retain(|group| !found.contains_key(group) && self.may_answer(*group));
-            if missing.is_empty() || !is_confirmed {
+            if missing.is_empty() {
                 return;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -62,8 +83,8 @@ impl Broker {
         if queue.is_replicated() { 2 * reachable > queue.members.len() } else { self.metadata.is_up(queue.home) }
     }
 
-    async fn ask_leaders(&self, groups: &[GroupId], is_confirmed: bool, found: &mut Backlogs) {
-        let request = Request { groups: groups.iter().map(|group| group.0).collect(), is_confirmed };
+    async fn ask_leaders(&self, groups: &[GroupId], found: &mut Backlogs) {
+        let request = Request { groups: groups.iter().map(|group| group.0).collect(), is_confirmed: true };
         let nodes: Vec<NodeId> = self.metadata.nodes().iter().map(|node| node.id).collect();
         let mut replies = FuturesUnordered::new();
         for node in nodes.into_iter().filter(|node| self.metadata.is_up(*node)) {
@@ -71,28 +92,22 @@ impl Broker {
         }
 
         while let Some(reply) = replies.next().await {
-            // Without a confirmation, a deposed leader may answer beside its successor. The larger backlog counts.
-            for (group, backlog) in reply {
-                let known = found.entry(GroupId(group)).or_insert(backlog);
-                if backlog.messages + backlog.unacked > known.messages + known.unacked {
-                    *known = backlog;
-                }
-            }
+            keep_larger(found, reply.unwrap_or_default());
             // Do not wait for a silent node that leads none of the queues: the counts would age meanwhile.
-            if is_confirmed && groups.iter().all(|group| found.contains_key(group)) {
+            if groups.iter().all(|group| found.contains_key(group)) {
                 return;
             }
         }
     }
 
-    async fn ask_node(&self, node: NodeId, request: &Request) -> Vec<(u64, Backlog)> {
+    async fn ask_node(&self, node: NodeId, request: &Request) -> Option<Reply> {
         if node == self.me() {
-            return self.led_backlogs(request).await;
+            return Some(self.led_backlogs(request).await);
         }
-        BACKLOGS.ask(&self.transport, node, request, CALL_TIMEOUT).await.unwrap_or_default()
+        BACKLOGS.ask(&self.transport, node, request, CALL_TIMEOUT).await.ok()
     }
 
-    async fn led_backlogs(&self, Request { groups, is_confirmed }: &Request) -> Vec<(u64, Backlog)> {
+    async fn led_backlogs(&self, Request { groups, is_confirmed }: &Request) -> Reply {
         let groups: Vec<GroupId> = groups.iter().copied().map(GroupId).collect();
         let backlogs = self.hosts.backlogs(&groups, *is_confirmed).await;
         backlogs.into_iter().map(|(group, backlog)| (group.0, backlog)).collect()
@@ -100,5 +115,15 @@ impl Broker {
 
     pub(crate) fn register_backlog_call(self: &Arc<Self>, calls: &PeerCalls) {
         BACKLOGS.serve(calls, self, |broker, request| async move { Ok(broker.led_backlogs(&request).await) });
+    }
+}
+
+/// Adds a node's reply. If two nodes answer for one queue, the larger backlog counts.
+fn keep_larger(found: &mut Backlogs, reply: Reply) {
+    for (group, backlog) in reply {
+        let known = found.entry(GroupId(group)).or_insert(backlog);
+        if backlog.messages + backlog.unacked > known.messages + known.unacked {
+            *known = backlog;
+        }
     }
 }

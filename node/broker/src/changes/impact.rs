@@ -32,7 +32,7 @@ pub enum Tense {
 }
 
 impl Tense {
-    fn pick(self, conditional: &'static str, past: &'static str) -> &'static str {
+    pub(super) fn pick(self, conditional: &'static str, past: &'static str) -> &'static str {
         if self == Tense::Conditional { conditional } else { past }
     }
 }

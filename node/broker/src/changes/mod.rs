@@ -1,15 +1,24 @@
-//! Finds out what new settings would do to running queues, whether they come from arguments, policies or an import.
+//! Plans a change of policies, definitions or membership, and refuses one that loses messages.
 //!
-//! A [`Change`] pairs a queue's old and new settings. [`Broker::assess`] looks up the backlogs and the dead-letter routes
-//! that its [`Cost`] depends on, and an [`Impact`] puts the result into words.
+//! Each such change first becomes a [`Plan`]. [`Plan::check`] refuses it unless its [`Mode`] allows what it costs, and
+//! only then is anything written. A dry run stops at the plan.
+//!
+//! A [`Change`] in a plan pairs a queue's old and new settings. [`Broker::assess`] looks up the backlogs and the
+//! dead-letter routes that its [`Cost`] depends on, and an [`Impact`] puts the result into words.
 
 mod backlogs;
 mod impact;
+mod links;
+mod plan;
+mod policies;
 mod routes;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::Instant;
+use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::{Backlog, Cost, DeadLetterRoute, EffectiveSettings};
 use warren_metastore::projections::{Applied, Policies, QueueTarget, View};
 use warren_metastore::records::{Queue, Stored};
@@ -17,10 +26,14 @@ use warren_proto::ids::GroupId;
 
 use crate::Broker;
 pub use impact::{Impact, Tense};
+pub use links::DisplacedLink;
+pub use plan::{DeletedQueue, Mode, Plan, Refusal};
+pub use policies::PolicyEdit;
+pub(crate) use policies::PolicyLocks;
 use routes::Reach;
 
-/// A report on more queues than this uses unconfirmed backlogs, because confirming them would wake every idle queue.
-const MAX_CONFIRMED_FOR_REPORT: usize = 256;
+/// Bounds a plan's wait for current metadata while the timeout of writes keeps being put off.
+const MAX_FENCE_WAIT: Duration = Duration::from_secs(3600);
 
 /// The change of one queue's settings.
 #[derive(Debug, Clone)]
@@ -32,51 +45,82 @@ pub struct Change {
     /// The policies that apply after it.
     pub after: Applied,
     /// The settings in force before the change.
-    pub old: EffectiveSettings,
+    pub old: Arc<EffectiveSettings>,
     /// The settings in force after it.
-    pub new: EffectiveSettings,
+    pub new: Arc<EffectiveSettings>,
     /// The worst case, until the change has been [assessed](Broker::assess).
     pub cost: Cost,
-}
-
-/// What an assessment is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
-    /// The assessment decides whether a change is allowed, so every backlog must be current.
-    Decision,
-    /// The assessment is only shown to an operator.
-    Report,
 }
 
 impl Change {
     /// The change that gives `queue` the arguments of `record` and the policies `after`.
     pub fn new(queue: Arc<Stored<Queue>>, before: Applied, record: &Queue, after: Applied) -> Self {
-        let old = EffectiveSettings::new(&queue, &before);
-        let new = EffectiveSettings::new(record, &after);
+        let old = Arc::new(EffectiveSettings::new(&queue, &before));
+        let new = Arc::new(EffectiveSettings::new(record, &after));
         Change { cost: Cost::at_worst(&old, &new), queue, before, after, old, new }
     }
 
-    /// How a change of the virtual host's policies affects `queue`. Returns `None` if the queue keeps the same
-    /// policies.
-    pub fn of_policies(queue: &QueueTarget, before: &Policies, after: &Policies) -> Option<Self> {
-        let [before, after] = [before, after].map(|policies| policies.of_queue(&queue.name, queue.kind));
-        let record = queue.record();
-        (before != after).then(|| Change::new(Arc::clone(&record), before, &record, after))
+    /// The `queues` that get other settings or another policy if their virtual host's policies go from `before` to
+    /// `after`, by name. Blocks while it matches the policies against the names.
+    pub fn of_policies<'a>(
+        queues: impl Iterator<Item = &'a QueueTarget>,
+        before: &Policies,
+        after: &Policies,
+    ) -> Vec<Self> {
+        // Most queues are declared alike, and working out their settings takes far longer than matching their names.
+        let mut alike: HashMap<_, Option<Change>> = HashMap::new();
+        let mut changes = Vec::new();
+        for queue in queues {
+            let [before, after] = [before, after].map(|policies| policies.of_queue(&queue.name, queue.kind));
+            let policies = [&before.policy, &before.operator_policy, &after.policy, &after.operator_policy];
+            let addresses = policies.map(|policy| policy.as_ref().map(|policy| Arc::as_ptr(policy).addr()));
+            if addresses[..2] == addresses[2..] {
+                continue;
+            }
+
+            let record = queue.record();
+            let first = alike.entry((queue.kind, Arc::clone(&record.arguments), addresses)).or_insert_with(|| {
+                let change = Change::new(Arc::clone(&record), before, &record, after);
+                (change.old != change.new || change.before.names() != change.after.names()).then_some(change)
+            });
+            changes.extend(first.as_ref().map(|first| Change { queue: record, ..first.clone() }));
+        }
+        changes.sort_unstable_by(|a, b| a.queue.name.cmp(&b.queue.name));
+        changes
     }
 }
 
 impl Broker {
+    /// Waits until this node has all changes of the metadata, since a plan from outdated policies could miss a loss.
+    /// Fails as a write would that has waited `since` then.
+    pub(crate) async fn await_current_metadata(&self, since: Instant) -> Result<(), WriteError> {
+        self.metadata.within_timeout(since, self.metadata.fence(MAX_FENCE_WAIT)).await?
+    }
+
+    /// The plan that deletes these queues, with the messages of those that answer.
+    #[warren_env::boxed]
+    pub async fn plan_deletion(&self, queues: Vec<Queue>) -> Plan {
+        let groups: Vec<GroupId> = queues.iter().map(|queue| queue.group).collect();
+        let backlogs = self.backlogs(&groups).await;
+        let count = |backlog: &Backlog| backlog.messages + backlog.unacked + backlog.dead_letters;
+        let deleted = |queue: Queue| DeletedQueue { messages: backlogs.get(&queue.group).map(count), queue };
+        Plan { deleted: queues.into_iter().map(deleted).collect(), ..Plan::default() }
+    }
+
     /// Computes the cost of changes that take effect together. `after` has the exchanges and bindings that will exist
     /// when they do.
     #[warren_env::boxed]
-    pub async fn assess(&self, mut changes: Vec<&mut Change>, after: &View, purpose: Purpose) {
+    pub async fn assess(&self, mut changes: Vec<&mut Change>, after: &View) {
+        if changes.iter().all(|change| change.cost.is_free()) {
+            return;
+        }
         let now = self.metadata.projections().load();
         let me = self.me();
 
         // Fetch backlogs only for changes that can lose messages: the backlog of the queue itself, and the backlogs of
         // its dead-letter targets that have a length limit.
         let mut routes = Vec::new();
-        let mut targets: HashMap<GroupId, Vec<EffectiveSettings>> = HashMap::new();
+        let mut targets: HashMap<GroupId, Vec<Arc<EffectiveSettings>>> = HashMap::new();
         warren_env::blocking::in_place(|| {
             let changed: HashMap<GroupId, &Change> =
                 changes.iter().map(|change| (change.queue.group, &**change)).collect();
@@ -86,32 +130,31 @@ impl Broker {
                     // Queues apply their changes independently, so a dead letter may meet its target's old or new
                     // settings.
                     targets.entry(target.group).or_insert_with(|| match changed.get(&target.group) {
-                        Some(change) => vec![change.old.clone(), change.new.clone()],
-                        None => vec![settings_in(after, target)],
+                        Some(change) => vec![Arc::clone(&change.old), Arc::clone(&change.new)],
+                        None => vec![Arc::new(settings_in(after, target))],
                     });
                 }
                 routes.push((at, Reach::of(&now, me, &change.queue, &change.old), reach));
             }
         });
 
-        let bounded = targets.keys().copied().filter(|group| targets[group].iter().any(EffectiveSettings::is_bounded));
+        let bounded = targets.keys().copied().filter(|group| targets[group].iter().any(|of| of.is_bounded()));
         let mut groups: Vec<GroupId> = routes.iter().map(|(at, ..)| changes[*at].queue.group).chain(bounded).collect();
         groups.sort_unstable();
         groups.dedup();
-        let is_confirmed = purpose == Purpose::Decision || groups.len() <= MAX_CONFIRMED_FOR_REPORT;
-        let backlogs = self.backlogs(&groups, is_confirmed).await;
+        let backlogs = self.backlogs(&groups).await;
 
-        // A target that only `after` has is yet to be created, and so is empty.
-        let backlog_of = |group: GroupId| match now.queue_of_group(group) {
-            Some(_) => backlogs.get(&group).copied(),
-            None => Some(Backlog::default()),
+        // A queue that does not exist is empty: it was deleted meanwhile, or it is a target that only `after` has.
+        let latest = self.metadata.projections().load();
+        let backlog_of = |group: GroupId| {
+            backlogs.get(&group).copied().or_else(|| latest.queue_of_group(group).is_none().then(Backlog::default))
         };
         let mut filled: HashMap<GroupId, Backlog> =
             targets.keys().filter_map(|group| Some((*group, backlog_of(*group)?))).collect();
 
         for (at, old_reach, reach) in routes {
             let change = &mut *changes[at];
-            let backlog = backlogs.get(&change.queue.group).copied();
+            let backlog = backlog_of(change.queue.group);
             let size = backlog.map_or(1, |backlog| backlog.average_size());
             let room = |target: GroupId| {
                 let settings = targets.get(&target).into_iter().flatten();
@@ -121,7 +164,7 @@ impl Broker {
 
             // Assume that the old targets have room, because they may have it by the time a message is dead-lettered.
             let old_route: DeadLetterRoute = old_reach.route(|_| u64::MAX);
-            change.cost = Cost::of_change((&change.old, old_route), (&change.new, route), backlog);
+            change.cost = Cost::of_change((&*change.old, old_route), (&*change.new, route), backlog);
 
             // Queues that share a target share its room. Count this queue's dead letters before assessing the next
             // queue.

@@ -1,11 +1,12 @@
 //! Definitions: everything that was declared and set, as one JSON document. Messages are no part
 //! of it.
 //!
-//! [`Document`] is a parsed document, [`export`] writes one, and [`Broker::import_definitions`] imports one. An import
-//! leaves out what Warren does not support, and says so.
+//! [`Document`] is a parsed document, [`export`] writes one, and [`Broker::import_definitions`] imports one. A node
+//! that starts imports only what has changed in its files, through [`boot`].
 //!
 //! [`Broker::import_definitions`]: crate::Broker::import_definitions
 
+pub mod boot;
 pub mod exact_binding;
 pub mod export;
 mod import;
@@ -15,6 +16,4 @@ mod unsupported;
 use crate::definitions_document as document;
 
 pub use document::{Document, Fault};
-pub use import::{
-    Costs, Count, Forecast, ForecastError, ImportError, ImportFailure, Imported, Rehearsal, RehearsalError,
-};
+pub use import::{Count, ImportError, ImportFailure, ImportOptions, ImportPlan, Imported, Rehearsal, RehearsalError};

@@ -19,6 +19,7 @@ use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::Denied;
 use super::rules::MAX_NAME;
+use crate::changes::Refusal;
 use crate::config::NodeConfig;
 use crate::extension::Extension;
 use crate::uri_cipher::UriCipher;
@@ -26,8 +27,8 @@ use crate::uri_cipher::UriCipher;
 pub(crate) use self::limits::limits;
 pub use self::limits::validate_user_limits;
 pub use self::parameters::validate_parameter;
-pub use self::policies::PolicySpec;
-pub(crate) use self::policies::{checked_except, operator_policy};
+pub(crate) use self::policies::checked_except;
+pub use self::policies::{PolicySpec, operator_policy};
 
 /// Bytes of a definition or value as JSON, at most.
 const MAX_VALUE: usize = 64 * 1024;
@@ -67,6 +68,9 @@ pub enum SetError {
     /// The actor may not do this.
     #[error(transparent)]
     Denied(#[from] Denied),
+    /// The change would lose messages.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     /// The metadata write failed.
     #[error(transparent)]
     Write(#[from] WriteError),

@@ -277,13 +277,18 @@ impl Topology {
         Ok(messages)
     }
 
-    /// [`queue_purge`](Self::queue_purge) without a check of permissions. The history names `user`.
-    #[warren_env::boxed]
-    pub async fn purge(&self, target: &QueueTarget, user: &str) -> Result<u64, BrokerError> {
+    /// Fails if the queue is a standby's copy, or is protected.
+    pub fn check_purgeable(&self, target: &QueueTarget) -> Result<(), BrokerError> {
         if self.metadata.is_standby_vhost(&target.vhost) {
             return Err(write_failed(WriteError::Standby, "purging queue", &target.name));
         }
-        check_unprotected(&self.metadata, &target.record())?;
+        check_unprotected(&self.metadata, &target.record())
+    }
+
+    /// [`queue_purge`](Self::queue_purge) without a check of permissions. The history names `user`.
+    #[warren_env::boxed]
+    pub async fn purge(&self, target: &QueueTarget, user: &str) -> Result<u64, BrokerError> {
+        self.check_purgeable(target)?;
         let purged = self.router.purge(target).await;
 
         // A purge that timed out may have happened, so it is recorded too.
@@ -350,7 +355,7 @@ impl Topology {
                     Precondition::InUse { kind: "queue", name: name.to_string(), vhost: cx.vhost.to_string() }.into()
                 );
             }
-            if if_empty && stats.ready + stats.dead > 0 {
+            if if_empty && stats.messages() > 0 {
                 return Err(Precondition::NotEmpty { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
             }
             Ok(())

@@ -169,6 +169,7 @@ impl Shared {
             quotas,
             services: parking_lot::Mutex::default(),
             polls: crate::moves::Polls::default(),
+            policy_locks: crate::changes::PolicyLocks::default(),
             waiting_definitions: parking_lot::Mutex::default(),
 
             queue_transport: Arc::clone(&self.hosts.queue_transport),

@@ -22,7 +22,7 @@ pub enum Discovery {
         hostname: String,
         /// Their peer port.
         port: u16,
-        /// The list does not shrink below this many nodes.
+        /// The list does not shrink below this many nodes, and a new cluster needs a majority of them.
         target_size: usize,
     },
     /// The list holds nodes that may exist. Only the named seed forms the cluster, alone, unless a listed node has one.
@@ -128,7 +128,17 @@ impl Candidates<'_> {
         if let Discovery::Registry(listing) = self.discovery {
             return listing.borrow().may_form.then_some(&[]);
         }
-        is_founder(&me.name, self.peers, hellos).then_some(hellos)
+        (!self.has_too_few_records() && is_founder(&me.name, self.peers, hellos)).then_some(hellos)
+    }
+
+    /// Whether DNS lists so few nodes that the others may be a cluster that is down.
+    fn has_too_few_records(&self) -> bool {
+        matches!(self.discovery, Discovery::Dns { target_size, .. } if self.peers.len() <= target_size / 2)
+    }
+
+    /// Whether this node would form the cluster if the configuration expected fewer nodes.
+    pub(super) fn lacks_company(&self, me: &Peer) -> bool {
+        self.has_too_few_records() || matches!(self.discovery, Discovery::Seed { name, .. } if *name == me.name)
     }
 
     /// Adds the callers whose cluster has this node as a member. Returns whether there are any.

@@ -69,6 +69,13 @@ pub enum Joined {
     Now(PendingResetOrJoin),
 }
 
+/// A cluster that this node may join.
+#[derive(Debug)]
+pub struct Target {
+    cluster: Cluster,
+    contacts: Vec<Peer>,
+}
+
 /// Has the cluster of `member` take this node in. `peers`: the other nodes of this node's cluster, as last known.
 /// `flags`: the feature flags that the node would have once its data is deleted.
 #[warren_env::boxed]
@@ -81,49 +88,12 @@ pub async fn join(
     timeout: Duration,
     transport: &Transport,
 ) -> Result<Joined, JoinError> {
-    if member.name == me.name {
-        return Err(JoinError::Itself(me.name.clone()));
-    }
-
-    let is_peer = peers.iter().any(|peer| peer.name == member.name);
-    let hello = match formation::ask(member, transport).await {
-        Ok(hello) => hello,
-        Err(NoHello::Incompatible(why)) => return Err(JoinError::Incompatible(why)),
-        Err(NoHello::AuthenticationFailed(reason)) => return Err(JoinError::AuthenticationFailed(reason)),
-        Err(NoHello::Unknown) if is_peer => return Ok(Joined::Already),
-        Err(NoHello::Unknown) => {
-            return Err(JoinError::Unreachable { name: member.name.clone(), address: member.address.clone() });
-        }
-    };
-    let Some(cluster) = hello.cluster.clone() else {
-        // A known peer without a cluster has lost its disk, and is waiting to rejoin this node's cluster. There is
-        // nothing for this node to join.
-        return if is_peer { Ok(Joined::Already) } else { Err(JoinError::NoCluster(member.name.clone())) };
-    };
-
-    let no_majority = |reason: String| JoinError::NoMajority { name: member.name.clone(), reason };
-    let known = identity.cluster.as_ref().filter(|own| own.id == cluster.id).map(|own| own.uid);
-    let uid = warren_env::random::id();
-    let question = MembershipQuery { cluster: cluster.id, member: known.unwrap_or(uid), from: me.clone() };
-    // The member replies only after a consistent read, so a reply also proves that its cluster has a majority.
-    let status = match removal::ask(member, &question, transport).await {
-        Ok(status) => status,
-        Err(CallError::Failed { code, .. }) if code == UNREADABLE => {
-            return Err(JoinError::Incompatible(format!("failed to decode the reply from {}", member.name)));
-        }
-        Err(_) if known.is_some() && !has_forgotten(member, me, transport).await => return Ok(Joined::Already),
-        Err(CallError::Failed { message, .. }) => return Err(no_majority(message)),
-        Err(error) => return Err(no_majority(error.to_string())),
-    };
-
-    if status.belongs {
+    let Some(Target { cluster, mut contacts }) = check(identity, peers, me, member, transport).await? else {
         return Ok(Joined::Already);
-    }
-    if !peers.is_empty() && known.is_none() {
-        return Err(JoinError::Clustered);
-    }
+    };
+    let no_majority = |reason: String| JoinError::NoMajority { name: member.name.clone(), reason };
+    let uid = warren_env::random::id();
 
-    check_compatible(&hello)?;
     // Lock the cluster's feature flags during the join, so that no flag is enabled that this node may not know.
     let turn = lock_for_join(flags.clone(), transport, CallTarget::Address(member.address.clone()));
     let _turn = match tokio::time::timeout(timeout, turn).await {
@@ -151,10 +121,64 @@ pub async fn join(
         return Err(no_majority(why));
     }
 
-    let mut contacts = status.nodes;
     contacts.retain(|contact| contact.name != me.name && contact.name != member.name);
     contacts.push(member.clone());
     Ok(Joined::Now(PendingResetOrJoin::member(&me.name, incarnation, Cluster { uid, ..cluster }, contacts)))
+}
+
+/// The checks of [`join`], which change nothing. Returns `None` if this node is a member of that cluster already.
+#[warren_env::boxed]
+pub async fn check(
+    identity: &NodeIdentity,
+    peers: &[Peer],
+    me: &Peer,
+    member: &Peer,
+    transport: &Transport,
+) -> Result<Option<Target>, JoinError> {
+    if member.name == me.name {
+        return Err(JoinError::Itself(me.name.clone()));
+    }
+
+    let is_peer = peers.iter().any(|peer| peer.name == member.name);
+    let hello = match formation::ask(member, transport).await {
+        Ok(hello) => hello,
+        Err(NoHello::Incompatible(why)) => return Err(JoinError::Incompatible(why)),
+        Err(NoHello::AuthenticationFailed(reason)) => return Err(JoinError::AuthenticationFailed(reason)),
+        Err(NoHello::Unknown) if is_peer => return Ok(None),
+        Err(NoHello::Unknown) => {
+            return Err(JoinError::Unreachable { name: member.name.clone(), address: member.address.clone() });
+        }
+    };
+    let Some(cluster) = hello.cluster.clone() else {
+        // A known peer without a cluster has lost its disk, and is waiting to rejoin this node's cluster. There is
+        // nothing for this node to join.
+        return if is_peer { Ok(None) } else { Err(JoinError::NoCluster(member.name.clone())) };
+    };
+
+    let no_majority = |reason: String| JoinError::NoMajority { name: member.name.clone(), reason };
+    let known = identity.cluster.as_ref().filter(|own| own.id == cluster.id).map(|own| own.uid);
+    let question =
+        MembershipQuery { cluster: cluster.id, member: known.unwrap_or_else(warren_env::random::id), from: me.clone() };
+    // The member replies only after a consistent read, so a reply also proves that its cluster has a majority.
+    let status = match removal::ask(member, &question, transport).await {
+        Ok(status) => status,
+        Err(CallError::Failed { code, .. }) if code == UNREADABLE => {
+            return Err(JoinError::Incompatible(format!("failed to decode the reply from {}", member.name)));
+        }
+        Err(_) if known.is_some() && !has_forgotten(member, me, transport).await => return Ok(None),
+        Err(CallError::Failed { message, .. }) => return Err(no_majority(message)),
+        Err(error) => return Err(no_majority(error.to_string())),
+    };
+
+    if status.belongs {
+        return Ok(None);
+    }
+    if !peers.is_empty() && known.is_none() {
+        return Err(JoinError::Clustered);
+    }
+
+    check_compatible(&hello)?;
+    Ok(Some(Target { cluster, contacts: status.nodes }))
 }
 
 /// Whether `member` has a list of its cluster's nodes that lacks `me`. It is asked anew, since it may have been

@@ -380,6 +380,12 @@ impl Metadata {
     }
 
     async fn write_by(&self, write: Write, deadline: Deadline) -> Result<Reply, WriteError> {
+        // This comes first, so that the rehearsal of an import on a standby fails as the import would.
+        let user = acting_user();
+        if user.is_some() && !is_copied(&write) && Standby::forbids(self.shared.projections.peek().tree(), &write) {
+            return Err(WriteError::Standby);
+        }
+
         if let Some(result) = self.try_detached(&write) {
             // A rehearsal of a large import would otherwise never let other tasks run.
             tokio::task::yield_now().await;
@@ -387,11 +393,6 @@ impl Metadata {
         }
         if self.fails_fast() {
             return Err(WriteError::NoQuorum);
-        }
-
-        let user = acting_user();
-        if user.is_some() && !is_copied(&write) && Standby::forbids(self.shared.projections.peek().tree(), &write) {
-            return Err(WriteError::Standby);
         }
 
         let metadata = self.clone();
@@ -535,7 +536,7 @@ impl Metadata {
     }
 
     /// Whether this node hears a majority of the group's voters, which may be electing a leader.
-    fn reaches_majority(&self) -> bool {
+    pub fn reaches_majority(&self) -> bool {
         let Some(host) = self.host.get() else { return false };
         host.status(GroupId::METADATA).is_some_and(|status| {
             let voters = status.membership.voters().count();

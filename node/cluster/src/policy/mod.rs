@@ -18,7 +18,7 @@ mod sources;
 mod stream;
 
 pub use change::{EffectiveSettings, SettingChange};
-pub use cost::{Backlog, Cost, DeadLetterRoute, Loss, Risk};
+pub use cost::{Backlog, Cost, DeadLetterRoute, Loss, OldestSegment, Risk};
 pub use effective::{
     classic_config, disconnected_timeout_ms, drops_dead_letters, founding_config, leader_locator, locator,
     quorum_config, target_group_size,

@@ -136,6 +136,7 @@ async fn run(api: &Arc<Api>, route: &Route, peer: Peer, segments: &[&str], reque
     let account = body::account(&call, max_bytes).await;
     let (bytes, inflow) = body::read(body, call.head.version, limit, &account).await?;
     call.body = bytes;
+    call.refuse_unknown_dry_run(route)?;
     match call.check_vhost().await {
         Err(error) if error.status == StatusCode::NOT_FOUND && !route.needs_vhost => return call.list(Vec::new()),
         checked => checked?,

@@ -26,6 +26,9 @@ impl Operation {
         let (Audit::Operation(command) | Audit::Repeated(command) | Audit::Stepwise(command)) = route.audit else {
             return None;
         };
+        if call.flag("dry_run").is_ok_and(|is_dry_run| is_dry_run) {
+            return None;
+        }
         let mut entry = history::Operation::new(command, &call.user.name)
             .with("peer_host", call.peer.address.ip().to_string())
             .with("route", (command == UNNAMED).then(|| format!("{} {}", route.method, route.path)));

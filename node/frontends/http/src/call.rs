@@ -128,6 +128,16 @@ impl Call {
         }
     }
 
+    /// Refuses a change whose `dry_run` is misspelt, or unknown to its route. The change would be made otherwise.
+    pub(crate) fn refuse_unknown_dry_run(&self, route: &crate::Route) -> Result<()> {
+        let is_known = |name: &str| route.query.iter().any(|known| known.split(':').next() == Some(name));
+        let is_dry_run = |name: &str| name.replace(['-', '_'], "").eq_ignore_ascii_case("dryrun");
+        match self.query.iter().find(|(name, _)| route.method != "GET" && is_dry_run(name) && !is_known(name)) {
+            Some((name, _)) => Err(ApiError::bad_request(format!("unknown query parameter '{name}'"))),
+            None => Ok(()),
+        }
+    }
+
     /// A request header.
     pub fn header(&self, name: &str) -> Option<&str> {
         std::str::from_utf8(self.head.headers.get(name)?.as_bytes()).ok()

@@ -22,7 +22,10 @@ pub struct ApiError {
 impl ApiError {
     pub(crate) fn new(status: StatusCode, error: &'static str, reason: impl ToString) -> Self {
         let mut reason = reason.to_string();
-        reason.truncate(reason.floor_char_boundary(MAX_REASON));
+        // The refusal of a plan bounds its own length, and ends with the command to run.
+        if status != StatusCode::CONFLICT {
+            reason.truncate(reason.floor_char_boundary(MAX_REASON));
+        }
         ApiError { status, error, reason }
     }
 
@@ -68,6 +71,11 @@ impl<E: Into<Error>> From<E> for ApiError {
                 Self::new(StatusCode::NOT_FOUND, "not_found", message)
             }
             Code::Unavailable if cause == Some(Cause::Compacted) => Self::new(StatusCode::GONE, "compacted", message),
+            // Not 404, which RabbitMQ's Go client takes for a successful deletion.
+            Code::Invalid if cause == Some(Cause::NeedsForce) => {
+                Self::new(StatusCode::CONFLICT, "needs_force", message)
+            }
+            Code::Invalid if cause == Some(Cause::Protected) => Self::new(StatusCode::CONFLICT, "protected", message),
             // The API is served only by a running broker, so `Unavailable` means that an object's state forbids the
             // request.
             Code::Invalid | Code::Exists | Code::Unavailable | Code::WrongState => Self::bad_request(message),

@@ -33,7 +33,9 @@ impl QueueHosts {
         let read = |machine: &GroupMachine| match machine {
             _ if !machine.has_custody() => None,
             GroupMachine::Quorum(queue) => Some(Backlog::of_quorum(queue.state())),
-            GroupMachine::Stream(stream) => Some(upper_bound(&stream.stats())),
+            GroupMachine::Stream(stream) => {
+                Some(Backlog { oldest_segment: Some(stream.oldest_segment()), ..upper_bound(&stream.stats()) })
+            }
         };
         let replicated = self.quorum.inspect(&replicated, read).await;
         let classic = groups.iter().map(|group| (*group, self.classic.backlog_counts(*group)));
@@ -54,5 +56,6 @@ fn upper_bound(stats: &QueueStats) -> Backlog {
         dead_letters: stats.dead,
         expiring: messages + stats.unacknowledged,
         most_failures: if may_have_failed { u32::MAX } else { 0 },
+        oldest_segment: None,
     }
 }

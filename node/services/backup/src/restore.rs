@@ -53,6 +53,9 @@ pub struct RestoreOptions {
     /// Lets a queue drop or reject what exceeds its length limit
     #[arg(long)]
     pub allow_overflow: bool,
+    /// Sets the backup's policies even if they drop waiting messages or end a federation link
+    #[arg(long)]
+    pub force: bool,
     /// Leaves out the shovels and upstreams that connect to other brokers, for a trial
     #[arg(long)]
     pub drill: bool,
@@ -250,7 +253,7 @@ impl Restore<'_> {
     }
 
     fn define(&self, document: &Value) -> Result<()> {
-        let reply = self.link.define(&document.to_string().into(), self.progress)?;
+        let reply = self.link.define(&document.to_string().into(), self.options.force, self.progress)?;
         reply.notices.into_iter().for_each(|notice| self.progress.warn(notice));
         Ok(())
     }

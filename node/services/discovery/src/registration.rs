@@ -160,7 +160,8 @@ impl Rounds {
             tracing::info!(
                 registered = peers.len(),
                 target_cluster_size_hint = self.node.target_size,
-                "waiting for more nodes to register before forming a new cluster"
+                "waiting for more nodes to register before forming a new cluster; \
+                 cluster_formation.target_cluster_size_hint says how many"
             );
         }
 

@@ -1,6 +1,7 @@
 //! The error of all management operations, and how the broker's errors are classified.
 
 use warren_broker::BrokerError;
+use warren_broker::changes::Refusal;
 use warren_broker::error::Unavailable;
 use warren_broker::forget::ForgetError;
 use warren_broker::membership::join::JoinError;
@@ -38,10 +39,22 @@ pub enum Cause {
     ImportRejected,
     /// The changes of the metadata that a watch asks for are no longer kept.
     Compacted,
+    /// A plan loses messages or skips objects, and was not forced.
+    NeedsForce,
+    /// A plan loses messages of a protected queue.
+    Protected,
 }
 
+/// Stands between the reasons of a refused plan and the command that forces it.
+const REMEDY: &str = "\nTo accept this, run: ";
+
 /// The causes that are sent over the admin protocol, each with its error code on the wire.
-const WIRE_CAUSES: [(Cause, &str); 2] = [(Cause::NotMember, "not_member"), (Cause::ImportRejected, "import_rejected")];
+const WIRE_CAUSES: [(Cause, &str); 4] = [
+    (Cause::NotMember, "not_member"),
+    (Cause::ImportRejected, "import_rejected"),
+    (Cause::NeedsForce, "needs_force"),
+    (Cause::Protected, "protected"),
+];
 
 impl Error {
     /// An error of the given class.
@@ -53,6 +66,7 @@ impl Error {
     pub fn because(cause: Cause, message: impl Into<String>) -> Self {
         let code = match cause {
             Cause::NoQuorum => Code::Timeout,
+            Cause::NeedsForce | Cause::Protected => Code::Invalid,
             Cause::NotMember | Cause::ImportRejected | Cause::Compacted => Code::Unavailable,
         };
         Error { code, message: message.into(), cause: Some(cause) }
@@ -66,7 +80,27 @@ impl Error {
     /// The error that a node has sent.
     pub fn from_wire(word: &str, message: String) -> Self {
         let cause = WIRE_CAUSES.iter().find(|(_, own)| *own == word).map(|(cause, _)| *cause);
-        Error { code: Code::from_word(word), cause, message }
+        match cause {
+            Some(cause) => Error::because(cause, message),
+            None => Error::new(Code::from_word(word), message),
+        }
+    }
+
+    /// The refusal of a plan. `command` is the one that would make the change, without `--force`.
+    pub fn refused(refusal: &Refusal, command: &str) -> Self {
+        let error = Error::from(refusal);
+        if !refusal.can_be_forced {
+            return error;
+        }
+        Error { message: format!("{refusal}{REMEDY}{command} --force"), ..error }
+    }
+
+    /// Replaces the command in the refusal of a plan. Other errors stay as they are.
+    pub fn naming_command(self, command: &str) -> Self {
+        match self.message.rsplit_once(REMEDY).filter(|_| self.cause == Some(Cause::NeedsForce)) {
+            Some((reasons, _)) => Error { message: format!("{reasons}{REMEDY}{command} --force"), ..self },
+            None => self,
+        }
     }
 
     /// A fault inside the node.
@@ -155,6 +189,12 @@ impl From<AdminError> for Error {
     }
 }
 
+impl From<&Refusal> for Error {
+    fn from(refusal: &Refusal) -> Self {
+        Error::because(if refusal.can_be_forced { Cause::NeedsForce } else { Cause::Protected }, refusal.to_string())
+    }
+}
+
 impl From<SetError> for Error {
     fn from(error: SetError) -> Self {
         let code = match error {
@@ -163,6 +203,7 @@ impl From<SetError> for Error {
             SetError::NoSuchUser(_) => Code::NoSuchUser,
             SetError::NotFound => Code::NotFound,
             SetError::Denied(_) => Code::AccessRefused,
+            SetError::Refused(refusal) => return (&refusal).into(),
             SetError::Write(error) => return error.into(),
         };
         Error::new(code, error.to_string())

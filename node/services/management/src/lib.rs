@@ -39,8 +39,8 @@ pub use warren_broker::operations::Actor;
 pub use admin::{any_node, peer_commands, peers, wire};
 pub use clients::{connections, listener_health, logins};
 pub use metadata::{
-    access, definitions, metadata_tree, migration, policies, policy_changes, policy_effect, policy_preview, prune,
-    topology, vhost_definitions, vhosts,
+    access, definitions, metadata_tree, migration, plans, policies, policy_changes, policy_effect, policy_preview,
+    prune, topology, vhost_definitions, vhosts,
 };
 pub use nodes::{cluster, events, feature_flags, forget, lifecycle, maintenance, node};
 pub use queues::{consumer_groups, message_groups, streams, unacknowledged};

@@ -4,6 +4,7 @@
 //! primary has none, so a promotion stores a [`StandbyOrigin`]. The new primary uses it to leave its own objects out of
 //! exports. The next standby uses it to find shared objects that were deleted while neither cluster followed.
 
+use warren_broker::definitions::boot::{APPLIED, SKIPPED};
 use warren_broker::definitions::export::IMPORTED_HASH;
 use warren_metastore::projections::View;
 use warren_metastore::records::{Claim, GlobalParameter, Standby, StandbyOrigin, User};
@@ -13,7 +14,8 @@ use crate::error::Result;
 use crate::metadata::vhost_names;
 
 /// Global parameters that describe one cluster.
-pub const CLUSTER_PARAMETERS: [&str; 4] = ["cluster_name", "cluster_tags", "internal_cluster_id", IMPORTED_HASH];
+pub const CLUSTER_PARAMETERS: [&str; 6] =
+    ["cluster_name", "cluster_tags", "internal_cluster_id", IMPORTED_HASH, APPLIED, SKIPPED];
 
 /// The record for a standby whose claims are about to end.
 pub fn at_promotion(view: &View, standby: &Standby) -> Result<StandbyOrigin> {

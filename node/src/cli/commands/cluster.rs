@@ -45,7 +45,9 @@ pub const COMMANDS: &[Command] = &[
     .runs(&async |c| checks::has_reached_target_cluster_size(c.broker()?)),
     command("join_cluster", &["member"], "Clustering node {node} with {member}", Kind::Own(Own::Restart))
         .prepare(input::refuse_ram)
-        .options(&["disc", "ram"])
+        .dry_run(DryRun::JoinPlan)
+        .options(&["disc", "ram", "force"])
+        .meanings(&[("force", "Deletes the node's durable queues even if they may have messages")])
         .about("Deletes the node's data and joins another node's cluster; `--ram` is refused")
         .example("w1@host1")
         .runs_anytime(&async |c| cluster::join(c.state, c.request).await),
@@ -67,11 +69,14 @@ pub const COMMANDS: &[Command] = &[
     command("forget_cluster_node", &["member"], "Removing node {member} from the cluster", Kind::Done(""))
         .dry_run(DryRun::RemovalPlan)
         .prepare(input::refuse_offline)
-        .options(&["offline"])
+        .options(&["offline", "force"])
         .within(3600)
         .about("Removes a stopped node from the cluster; `--offline` is refused")
         .example("w3@host3")
-        .meanings(&[("offline", "Is refused: removing a node needs a quorum of the metadata store")])
+        .meanings(&[
+            ("offline", "Is refused: removing a node needs a quorum of the metadata store"),
+            ("force", "Deletes the durable queues of which the node has the only copy"),
+        ])
         .runs(&async |c| cluster::forget(c.state, c.request, c.progress).await),
     query(
         "list_stored_replicas",
@@ -132,14 +137,15 @@ pub const COMMANDS: &[Command] = &[
         "Importing definitions in JSON from a file at \"{file}\" ...",
         Kind::Own(Own::ImportDefinitions),
     )
-    .dry_run(DryRun::Definitions)
+    .dry_run(DryRun::ImportPlan)
     .banner_style(BannerStyle::ReadsFile("Importing definitions in JSON from standard input ..."))
     .prepare(input::json_format)
     .within(3600)
-    .options(&["format", "skip-if-unchanged", "update-arguments", "force"])
+    .options(&["format", "skip-if-unchanged", "update-arguments", "allow-skips", "force"])
     .meanings(&[
         ("update-arguments", "Gives existing queues the file's arguments, as `set_arguments` does"),
-        ("force", "Lets `--update-arguments` make changes that can cost messages"),
+        ("allow-skips", "Imports the rest if some objects have to be left out"),
+        ("force", "Allows changes that drop waiting messages or end a federation link, and skips"),
     ])
     .about("Imports definitions from a file or standard input")
     .example("definitions.json")

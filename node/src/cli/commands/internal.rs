@@ -7,7 +7,7 @@ use warren_queue_jobs::{self as jobs, Spec};
 
 use super::{Command, Kind, command, query};
 use crate::admin::response::{reply, rows, value};
-use crate::admin::{OPERATOR, arguments, cluster, connections, node, plugins, queues, relocation, rolling_restart};
+use crate::admin::{OPERATOR, cluster, connections, dispatch, node, plugins, queues, relocation, rolling_restart};
 
 const fn reads(name: &'static str) -> Command {
     query(name, &[], "", Kind::Document)
@@ -29,7 +29,9 @@ pub const COMMANDS: &[Command] = &[
     super::policies::PREVIEW_OPERATOR_POLICY,
     super::policies::PREVIEW_CLEAR_POLICY,
     super::policies::PREVIEW_CLEAR_OPERATOR_POLICY,
-    reads(arguments::PLAN_UPDATES).runs(&async |c| arguments::plan_updates(c).await),
+    reads(wire::REHEARSE).runs(&async |c| dispatch::rehearse(c).await),
+    reads(wire::PLAN_IMPORT).runs(&async |c| cluster::plan_import(c.state, c.request).await),
+    reads(wire::PLAN_JOIN).runs_anytime(&async |c| cluster::plan_join(c.state, c.request).await),
     reads(wire::PLAN_CONVERSION).runs(&async |c| queues::plan_conversion(c.broker()?, &*c.queue()?, c.request).await),
     reads(wire::PLAN_FEATURE_FLAG).runs(&async |c| cluster::plan_flags(c.state, c.request).await),
     reads(wire::PLAN_FORGET).runs(&async |c| cluster::plan_forget(c.state, c.request).await),

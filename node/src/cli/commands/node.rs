@@ -2,7 +2,7 @@
 
 use warren_management::{self as management, App, Code, lifecycle, maintenance};
 
-use super::{Command, DIAGNOSTICS, DryRun, Kind, Own, command, query};
+use super::{Command, DIAGNOSTICS, Kind, Own, command, query};
 use crate::admin::response::{listing, reply, text};
 use crate::admin::{OPERATOR, environment, history, host, log, node, tls};
 use crate::cli::{document, input};
@@ -94,7 +94,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting memory threshold on {node} to {threshold} ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(|request| node::memory_limit(request).map(drop)))
+    .validate(|request| node::memory_limit(request).map(drop))
     .prepare(input::memory_limit)
     .within(60)
     .about("Sets the memory limit until the next restart: a fraction, or `absolute` and a size")
@@ -106,7 +106,7 @@ pub const COMMANDS: &[Command] = &[
         "Setting disk free limit on {node} to {threshold} ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(|request| node::disk_limit(request).map(drop)))
+    .validate(|request| node::disk_limit(request).map(drop))
     .prepare(input::disk_limit)
     .within(60)
     .about("Sets the free disk space limit until the next restart: a size, or `mem_relative` and a factor")

@@ -11,10 +11,13 @@ use crate::process::exit::Exit;
 /// What a policy is where its command does not say.
 const POLICY_DEFAULTS: &[(&str, &str)] = &[("priority", "0"), ("apply-to", "all")];
 
+const FORCE: &[(&str, &str)] = &[("force", "Allows a change that drops waiting messages or ends a federation link")];
+const FORCE_PARAMETER: &[(&str, &str)] = &[("force", "Lets a change of an `operator_policy` drop waiting messages")];
+
 /// The columns of policies.
 const POLICIES: &[&str] = &["vhost", "name", "pattern", "apply-to", "definition", "priority"];
 
-/// The columns of `--preview`.
+/// The columns of `--dry-run`.
 const CHANGES: &[&str] = &["name", "type", "loses_policy", "dropped", "changes", "warning"];
 
 const fn preview(name: &'static str) -> Command {
@@ -28,12 +31,10 @@ const fn preview(name: &'static str) -> Command {
 }
 
 pub const PREVIEW_POLICY: Command = preview("preview_policy")
-    .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Policy)))
-    .runs(&async |c| policies::preview(c.broker()?, c.request, policy::Kind::Policy).await);
+    .runs(&async |c| policies::plan(c, policy::Kind::Policy, policies::setting(c.request)?).await);
 
 pub const PREVIEW_OPERATOR_POLICY: Command = preview("preview_operator_policy")
-    .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Operator)))
-    .runs(&async |c| policies::preview(c.broker()?, c.request, policy::Kind::Operator).await);
+    .runs(&async |c| policies::plan(c, policy::Kind::Operator, policies::setting(c.request)?).await);
 
 const fn preview_clearing(name: &'static str) -> Command {
     query(
@@ -45,10 +46,10 @@ const fn preview_clearing(name: &'static str) -> Command {
 }
 
 pub const PREVIEW_CLEAR_POLICY: Command = preview_clearing("preview_clear_policy")
-    .runs(&async |c| policies::preview_clearing(c.broker()?, c.request, policy::Kind::Policy).await);
+    .runs(&async |c| policies::plan(c, policy::Kind::Policy, policies::clearing(c.request)?).await);
 
 pub const PREVIEW_CLEAR_OPERATOR_POLICY: Command = preview_clearing("preview_clear_operator_policy")
-    .runs(&async |c| policies::preview_clearing(c.broker()?, c.request, policy::Kind::Operator).await);
+    .runs(&async |c| policies::plan(c, policy::Kind::Operator, policies::clearing(c.request)?).await);
 
 pub const COMMANDS: &[Command] = &[
     command(
@@ -58,26 +59,24 @@ pub const COMMANDS: &[Command] = &[
          for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Policy)))
+    .validate(|request| policies::validate(request, policy::Kind::Policy))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
-    .options(&["priority", "apply-to", "preview"])
-    .preview(&PREVIEW_POLICY)
+    .options(&["priority", "apply-to", "force"])
+    .dry_run(DryRun::Query(&PREVIEW_POLICY))
+    .meanings(FORCE)
     .defaults(POLICY_DEFAULTS)
     .own_entries()
     .about("Creates or replaces a policy")
     .example(r#"backlog '^orders' '{"max-length": 100000}' --apply-to queues"#)
-    .runs(&async |c| policies::set(c.broker()?, c.request, policy::Kind::Policy).await),
+    .runs(&async |c| policies::change(c, policy::Kind::Policy, policies::setting(c.request)?).await),
     command("clear_policy", &["name"], "Clearing policy \"{name}\" on vhost \"{vhost}\" ...", Kind::Done(""))
-        .options(&["preview"])
-        .preview(&PREVIEW_CLEAR_POLICY)
+        .options(&["force"])
+        .dry_run(DryRun::Query(&PREVIEW_CLEAR_POLICY))
+        .meanings(FORCE)
         .own_entries()
         .about("Removes a policy")
         .example("backlog")
-        .runs(&async |c| {
-            reply(
-                c.broker()?.parameters().clear_policy(OPERATOR, policy::Kind::Policy, c.vhost(), c.arg("name")?).await,
-            )
-        }),
+        .runs(&async |c| policies::change(c, policy::Kind::Policy, policies::clearing(c.request)?).await),
     query(
         "list_policies",
         &[],
@@ -87,6 +86,7 @@ pub const COMMANDS: &[Command] = &[
     .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists policies")
+    .lists_metadata()
     .runs(&async |c| {
         rows_with_json_text(management::policies::list(c.broker()?, c.vhost(), policy::Kind::Policy)?, "definition")
     }),
@@ -109,29 +109,29 @@ pub const COMMANDS: &[Command] = &[
          \"{priority}\" for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(|request| policies::validate(request, policy::Kind::Operator)))
+    .validate(|request| policies::validate(request, policy::Kind::Operator))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
-    .options(&["priority", "apply-to", "preview"])
-    .preview(&PREVIEW_OPERATOR_POLICY)
+    .options(&["priority", "apply-to", "force"])
+    .dry_run(DryRun::Query(&PREVIEW_OPERATOR_POLICY))
+    .meanings(FORCE)
     .defaults(POLICY_DEFAULTS)
     .own_entries()
     .about("Creates or replaces an operator policy")
     .example(r#"cap '.*' '{"max-length": 50000}' --apply-to queues"#)
-    .runs(&async |c| policies::set(c.broker()?, c.request, policy::Kind::Operator).await),
+    .runs(&async |c| policies::change(c, policy::Kind::Operator, policies::setting(c.request)?).await),
     command(
         "clear_operator_policy",
         &["name"],
         "Clearing operator policy \"{name}\" on vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .options(&["preview"])
-    .preview(&PREVIEW_CLEAR_OPERATOR_POLICY)
+    .options(&["force"])
+    .dry_run(DryRun::Query(&PREVIEW_CLEAR_OPERATOR_POLICY))
+    .meanings(FORCE)
     .own_entries()
     .about("Removes an operator policy")
     .example("cap")
-    .runs(&async |c| {
-        reply(c.broker()?.parameters().clear_policy(OPERATOR, policy::Kind::Operator, c.vhost(), c.arg("name")?).await)
-    }),
+    .runs(&async |c| policies::change(c, policy::Kind::Operator, policies::clearing(c.request)?).await),
     query(
         "list_operator_policies",
         &[],
@@ -141,6 +141,7 @@ pub const COMMANDS: &[Command] = &[
     .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists operator policies")
+    .lists_metadata()
     .runs(&async |c| {
         rows_with_json_text(management::policies::list(c.broker()?, c.vhost(), policy::Kind::Operator)?, "definition")
     }),
@@ -151,19 +152,15 @@ pub const COMMANDS: &[Command] = &[
         "Setting runtime parameter \"{name}\" for component \"{component}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(policies::validate_parameter))
+    .validate(policies::validate_parameter)
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a runtime parameter of the virtual host")
     .example(r#"federation-upstream east '{"uri": "amqp://east.example.com"}'"#)
-    .runs(&async |c| {
-        reply(
-            c.broker()?
-                .parameters()
-                .set_parameter(OPERATOR, c.vhost(), c.arg("component")?, c.arg("name")?, c.request.document("value")?)
-                .await,
-        )
-    }),
+    .dry_run(DryRun::Rehearsal)
+    .options(&["force"])
+    .meanings(FORCE_PARAMETER)
+    .runs(&async |c| policies::set_parameter(c).await),
     command(
         "clear_parameter",
         &["component", "name"],
@@ -174,9 +171,10 @@ pub const COMMANDS: &[Command] = &[
     .own_entries()
     .about("Removes a runtime parameter")
     .example("federation-upstream east")
-    .runs(&async |c| {
-        reply(c.broker()?.parameters().clear_parameter(OPERATOR, c.vhost(), c.arg("component")?, c.arg("name")?).await)
-    }),
+    .dry_run(DryRun::Rehearsal)
+    .options(&["force"])
+    .meanings(FORCE_PARAMETER)
+    .runs(&async |c| policies::clear_parameter(c).await),
     query(
         "list_parameters",
         &[],
@@ -186,6 +184,7 @@ pub const COMMANDS: &[Command] = &[
     .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists runtime parameters")
+    .lists_metadata()
     .runs(&async |c| rows_with_json_text(management::policies::parameters(c.broker()?, c.vhost())?, "value")),
     command(
         "set_global_parameter",
@@ -193,21 +192,21 @@ pub const COMMANDS: &[Command] = &[
         "Setting global runtime parameter \"{name}\" ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(|request| request.document("value").map(drop)))
+    .validate(|request| request.document("value").map(drop))
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a parameter of the cluster")
     .example(r#"owner '{"team": "payments"}'"#)
+    .dry_run(DryRun::Rehearsal)
     .runs(&async |c| {
-        reply(
-            c.broker()?.parameters().set_global_parameter(OPERATOR, c.arg("name")?, c.request.document("value")?).await,
-        )
+        reply(c.parameters()?.set_global_parameter(OPERATOR, c.arg("name")?, c.request.document("value")?).await)
     }),
     command("clear_global_parameter", &["name"], "Clearing global runtime parameter \"{name}\" ...", Kind::Done(""))
         .own_entries()
         .about("Removes a parameter of the cluster")
         .example("owner")
-        .runs(&async |c| reply(c.broker()?.parameters().clear_global_parameter(OPERATOR, c.arg("name")?).await)),
+        .dry_run(DryRun::Rehearsal)
+        .runs(&async |c| reply(c.parameters()?.clear_global_parameter(OPERATOR, c.arg("name")?).await)),
     query(
         "list_global_parameters",
         &[],
@@ -217,5 +216,6 @@ pub const COMMANDS: &[Command] = &[
     .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists the parameters of the cluster")
+    .lists_metadata()
     .runs(&async |c| rows_with_json_text(management::policies::global_parameters(c.broker()?)?, "value")),
 ];

@@ -156,18 +156,23 @@ pub enum Flow {
 /// What a command does with `--dry-run`, once its arguments have passed validation.
 #[derive(Clone, Copy)]
 pub enum DryRun {
-    /// Does nothing more.
-    Arguments,
-    /// Runs those checks of the request that need no node.
-    Validate(fn(&Request) -> warren_management::Result<()>),
-    /// Reads the definitions, and imports them into empty metadata.
-    Definitions,
+    /// Refuses the option, unless the command only reads, and so can simply run.
+    Unsupported,
+    /// Has the node run the command on a copy of the metadata.
+    Rehearsal,
+    /// Runs this query instead. It is a request of its own, because an older node would ignore an option and make the
+    /// change.
+    Query(&'static Command),
+    /// Prints what the import of definitions would do.
+    ImportPlan,
     /// Prints the feature flags that would be enabled, with their callbacks.
     FlagPlan,
     /// Prints what a queue's conversion would change.
     ConversionPlan,
     /// Prints what the removal of a node would delete.
     RemovalPlan,
+    /// Prints what joining a cluster would delete.
+    JoinPlan,
     /// Runs the command's own code, which reads the option.
     Own,
 }
@@ -185,6 +190,9 @@ pub enum BannerStyle {
 
 /// Checks or rewrites arguments in a way that is particular to one command.
 pub type Prepare = fn(&mut Input<'_>) -> Result<(), Refused>;
+
+/// Checks the values of a request without a node.
+pub type Validate = fn(&Request) -> warren_management::Result<()>;
 
 /// A command.
 #[derive(Clone, Copy)]
@@ -222,9 +230,10 @@ pub struct Command {
     pub flow: Flow,
     /// What `--dry-run` does.
     pub dry_run: DryRun,
-    /// The command that runs instead with `--preview`. It is a request of its own, because an older node would ignore
-    /// the option and make the change.
-    pub preview: Option<&'static Command>,
+    /// Those checks of the request that need no node, for `--validate`.
+    pub validate: Option<Validate>,
+    /// Whether its rows come from the node's copy of the metadata, which may be out of date without a majority.
+    pub lists_metadata: bool,
     /// Writes a [`Kind::Document`] for people.
     pub sections: fn(&Value, &Unit) -> String,
     /// Writes the reply as an Erlang term. `None` if the command refuses `--formatter erlang`.
@@ -267,9 +276,10 @@ pub(super) const fn command(
         dry_run: if matches!(kind, Kind::Own(Own::Job(_) | Own::RollingRestart)) {
             DryRun::Own
         } else {
-            DryRun::Arguments
+            DryRun::Unsupported
         },
-        preview: None,
+        validate: None,
+        lists_metadata: false,
         sections: document::plain,
         erlang: None,
         blank_if_empty: false,
@@ -339,8 +349,12 @@ impl Command {
         Command { dry_run, ..self }
     }
 
-    pub(super) const fn preview(self, preview: &'static Command) -> Command {
-        Command { preview: Some(preview), ..self }
+    pub(super) const fn validate(self, validate: Validate) -> Command {
+        Command { validate: Some(validate), ..self }
+    }
+
+    pub(super) const fn lists_metadata(self) -> Command {
+        Command { lists_metadata: true, ..self }
     }
 
     pub(super) const fn sections(self, sections: fn(&Value, &Unit) -> String) -> Command {
@@ -391,6 +405,15 @@ impl Command {
     /// The names of its arguments and options, as a request has them.
     pub fn argument_names(&self) -> impl Iterator<Item = &'static str> {
         self.parameters.iter().chain(self.options).map(|name| name.trim_end_matches(['?', '*', '<']))
+    }
+
+    /// Whether it sends one request that changes nothing, or does nothing at all.
+    pub fn only_reads(&self) -> bool {
+        match self.kind {
+            Kind::Deprecated(_) | Kind::Refused(_) | Kind::NotOffered => true,
+            Kind::Own(_) => false,
+            _ => self.audit == Audit::ReadOnly,
+        }
     }
 
     /// Its description for the help and the reference.

@@ -92,6 +92,7 @@ pub const COMMANDS: &[Command] = &[
         ("online", "Lists only the queues that are running"),
         ("offline", "Lists only the queues that are not running"),
     ])
+    .lists_metadata()
     .runs(&async |c| queues::list(c.state, c.request).await),
     query(
         "list_attention",
@@ -174,6 +175,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .about("Lists exchanges")
+    .lists_metadata()
     .runs(&async |c| rows(topology::exchanges_with_counts(c.broker()?, c.vhost()).await?)),
     query(
         "list_bindings",
@@ -193,6 +195,7 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(DIAGNOSTICS)
     .about("Lists bindings")
+    .lists_metadata()
     .runs(&async |c| rows(topology::bindings(c.broker()?, c.vhost())?)),
     command(
         "purge_queue",
@@ -204,7 +207,8 @@ pub const COMMANDS: &[Command] = &[
     .own_entries()
     .about("Drops a queue's ready messages")
     .example("-p shop orders")
-    .runs(&async |c| queues::purge(c.broker()?, c.request).await),
+    .dry_run(DryRun::Rehearsal)
+    .runs(&async |c| queues::purge(c).await),
     command(
         "delete_queue",
         &["queue"],
@@ -218,7 +222,8 @@ pub const COMMANDS: &[Command] = &[
     .about("Deletes a queue")
     .example("-p shop orders --if-empty")
     .meanings(&[("force", "Has no effect")])
-    .runs(&async |c| queues::delete(c.broker()?, c.request).await),
+    .dry_run(DryRun::Rehearsal)
+    .runs(&async |c| queues::delete(c).await),
     command("set_arguments", &["queue", "arguments"], "", Kind::Document)
         .of(QUEUES)
         .within(60)

@@ -15,6 +15,7 @@ pub const COMMANDS: &[Command] = &[
         .blank_if_empty()
         .of(DIAGNOSTICS)
         .about("Lists users")
+        .lists_metadata()
         .runs(&async |c| rows(management::access::users(c.broker()?)?)),
     command(
         "add_user",
@@ -29,24 +30,28 @@ pub const COMMANDS: &[Command] = &[
     .own_entries()
     .about("Creates a user")
     .example("app 'a password'")
-    .runs(&async |c| access::add_user(c.state, c.request).await),
+    .dry_run(DryRun::Rehearsal)
+    .runs(&async |c| access::add_user(c).await),
     command("change_password", &["user", "password<"], "Changing password for user \"{user}\" ...", Kind::Done(""))
         .own_entries()
         .about("Changes a user's password")
         .example("app 'a new password'")
+        .dry_run(DryRun::Rehearsal)
         .runs(&async |c| {
-            reply(c.broker()?.accounts().set_password(OPERATOR, c.arg("user")?, access::password(c.request)?).await)
+            reply(c.accounts()?.set_password(OPERATOR, c.arg("user")?, access::password(c.request)?).await)
         }),
     command("clear_password", &["user"], "Clearing password for user \"{user}\" ...", Kind::Done(""))
         .own_entries()
         .about("Disables a user's password login")
         .example("app")
-        .runs(&async |c| reply(c.broker()?.accounts().set_password(OPERATOR, c.arg("user")?, Password::None).await)),
+        .dry_run(DryRun::Rehearsal)
+        .runs(&async |c| reply(c.accounts()?.set_password(OPERATOR, c.arg("user")?, Password::None).await)),
     command("delete_user", &["user"], "Deleting user \"{user}\" ...", Kind::Done(""))
         .own_entries()
         .about("Deletes a user and closes its connections")
         .example("app")
-        .runs(&async |c| access::delete_user(c.state, c.request).await),
+        .dry_run(DryRun::Rehearsal)
+        .runs(&async |c| access::delete_user(c).await),
     query("authenticate_user", &["user", "password<"], "Authenticating user \"{user}\" ...", Kind::Result("Success"))
         .about("Checks a user's password")
         .example("app 'a password'")
@@ -64,28 +69,28 @@ pub const COMMANDS: &[Command] = &[
         .own_entries()
         .about("Replaces a user's tags")
         .example("alice administrator")
-        .runs(&async |c| {
-            reply(c.broker()?.accounts().set_user_tags(OPERATOR, c.arg("user")?, &access::tags(c.request)).await)
-        }),
+        .dry_run(DryRun::Rehearsal)
+        .runs(&async |c| reply(c.accounts()?.set_user_tags(OPERATOR, c.arg("user")?, &access::tags(c.request)).await)),
     command(
         "set_permissions",
         &["user", "configure", "write", "read"],
         "Setting permissions for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(access::validate_patterns))
+    .validate(access::validate_patterns)
     .exits(&[(Code::NoSuchVhost, Exit::Unavailable), (Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a user's permissions in the virtual host")
     .example("-p shop app '^orders' '.*' '.*'")
-    .runs(&async |c| reply(c.broker()?.accounts().set_permissions(OPERATOR, access::permission(c.request)?).await)),
+    .dry_run(DryRun::Rehearsal)
+    .runs(&async |c| reply(c.accounts()?.set_permissions(OPERATOR, access::permission(c.request)?).await)),
     command(
         "set_permissions_globally",
         &["user", "configure", "write", "read"],
         "Setting permissions for user \"{user}\" in all virtual hosts ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(access::validate_patterns))
+    .validate(access::validate_patterns)
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets a user's permissions in every virtual host that exists")
@@ -103,7 +108,8 @@ pub const COMMANDS: &[Command] = &[
     .own_entries()
     .about("Revokes a user's permissions in the virtual host")
     .example("-p shop app")
-    .runs(&async |c| reply(c.broker()?.accounts().clear_permissions(OPERATOR, c.vhost(), c.arg("user")?).await)),
+    .dry_run(DryRun::Rehearsal)
+    .runs(&async |c| reply(c.accounts()?.clear_permissions(OPERATOR, c.vhost(), c.arg("user")?).await)),
     query(
         "list_permissions",
         &[],
@@ -114,6 +120,7 @@ pub const COMMANDS: &[Command] = &[
     .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists the permissions in the virtual host")
+    .lists_metadata()
     .runs(&async |c| rows(management::access::permissions(c.broker()?, Scope::Vhost(c.vhost()))?)),
     query(
         "list_user_permissions",
@@ -125,6 +132,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .about("Lists a user's permissions")
     .example("app")
+    .lists_metadata()
     .runs(&async |c| rows(management::access::permissions(c.broker()?, Scope::User(c.arg("user")?))?)),
     command(
         "set_topic_permissions",
@@ -132,14 +140,13 @@ pub const COMMANDS: &[Command] = &[
         "Setting topic permissions on \"{exchange}\" for user \"{user}\" in vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(access::validate_patterns))
+    .validate(access::validate_patterns)
     .exits(&[(Code::NoSuchVhost, Exit::Unavailable), (Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Restricts a user's routing keys on a topic exchange")
     .example("-p shop app amq.topic '^orders' '.*'")
-    .runs(&async |c| {
-        reply(c.broker()?.accounts().set_topic_permissions(OPERATOR, access::topic_permission(c.request)?).await)
-    }),
+    .dry_run(DryRun::Rehearsal)
+    .runs(&async |c| reply(c.accounts()?.set_topic_permissions(OPERATOR, access::topic_permission(c.request)?).await)),
     command(
         "clear_topic_permissions",
         &["user", "exchange?"],
@@ -150,10 +157,10 @@ pub const COMMANDS: &[Command] = &[
     .own_entries()
     .about("Removes a user's topic permissions on one exchange or all")
     .example("-p shop app amq.topic")
+    .dry_run(DryRun::Rehearsal)
     .runs(&async |c| {
         reply(
-            c.broker()?
-                .accounts()
+            c.accounts()?
                 .clear_topic_permissions(OPERATOR, c.vhost(), c.arg("user")?, c.request.optional("exchange"))
                 .await,
         )
@@ -168,6 +175,7 @@ pub const COMMANDS: &[Command] = &[
     .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists the topic permissions in the virtual host")
+    .lists_metadata()
     .runs(&async |c| rows(management::access::topic_permissions(c.broker()?, Scope::Vhost(c.vhost()))?)),
     query(
         "list_user_topic_permissions",
@@ -179,6 +187,7 @@ pub const COMMANDS: &[Command] = &[
     .of(DIAGNOSTICS)
     .about("Lists a user's topic permissions")
     .example("app")
+    .lists_metadata()
     .runs(&async |c| rows(management::access::topic_permissions(c.broker()?, Scope::User(c.arg("user")?))?)),
     command(
         "set_user_limits",
@@ -186,18 +195,14 @@ pub const COMMANDS: &[Command] = &[
         "Setting user limits to \"{definition}\" for user \"{user}\" ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(policies::validate_user_limits))
+    .validate(policies::validate_user_limits)
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets `max-connections` and `max-channels` from a JSON object")
     .example(r#"app '{"max-connections": 50, "max-channels": 200}'"#)
+    .dry_run(DryRun::Rehearsal)
     .runs(&async |c| {
-        reply(
-            c.broker()?
-                .parameters()
-                .set_user_limits(OPERATOR, c.arg("user")?, &c.request.document("definition")?)
-                .await,
-        )
+        reply(c.parameters()?.set_user_limits(OPERATOR, c.arg("user")?, &c.request.document("definition")?).await)
     }),
     command(
         "clear_user_limits",
@@ -208,14 +213,14 @@ pub const COMMANDS: &[Command] = &[
     .own_entries()
     .about("Removes one of a user's limits, or `all`")
     .example("app max-channels")
-    .runs(&async |c| {
-        reply(c.broker()?.parameters().clear_user_limits(OPERATOR, c.arg("user")?, c.arg("limit")?).await)
-    }),
+    .dry_run(DryRun::Rehearsal)
+    .runs(&async |c| reply(c.parameters()?.clear_user_limits(OPERATOR, c.arg("user")?, c.arg("limit")?).await)),
     query("list_user_limits", &[], "", Kind::Own(Own::ListLimits(limits::Owner::User)))
         .options(&["user", "global"])
         .of(DIAGNOSTICS)
         .about("Lists the limits of one user or all")
         .example("--user app")
         .meanings(&[("global", "Lists the limits of all users")])
+        .lists_metadata()
         .runs(&async |c| policies::list_user_limits(c.broker()?, c.request)),
 ];

@@ -33,6 +33,7 @@ pub const COMMANDS: &[Command] = &[
     .blank_if_empty()
     .of(DIAGNOSTICS)
     .about("Lists virtual hosts")
+    .lists_metadata()
     .runs(&async |c| rows(vhosts::list(c.broker()?)?)),
     command("add_vhost", &["name"], "Adding vhost \"{name}\" ...", Kind::Done(""))
         .exits(&[(Code::Invalid, Exit::Usage)])
@@ -40,21 +41,18 @@ pub const COMMANDS: &[Command] = &[
         .own_entries()
         .about("Creates a virtual host unless it exists")
         .example("shop --description 'Orders and carts' --default-queue-type quorum")
+        .dry_run(DryRun::Rehearsal)
         .runs(&async |c| {
-            reply(c.broker()?.accounts().add_vhost(OPERATOR, c.arg("name")?, &access::vhost_settings(c.request)?).await)
+            reply(c.accounts()?.add_vhost(OPERATOR, c.arg("name")?, &access::vhost_settings(c.request)?).await)
         }),
     command("update_vhost_metadata", &["name"], "Updating metadata of vhost \"{name}\" ...", Kind::Done(""))
         .exits(&[(Code::Invalid, Exit::Usage)])
         .options(&["description", "tags", "default-queue-type"])
         .about("Changes the given settings of a virtual host")
         .example("shop --tags production,eu")
+        .dry_run(DryRun::Rehearsal)
         .runs(&async |c| {
-            reply(
-                c.broker()?
-                    .accounts()
-                    .update_vhost(OPERATOR, c.arg("name")?, &access::vhost_settings(c.request)?)
-                    .await,
-            )
+            reply(c.accounts()?.update_vhost(OPERATOR, c.arg("name")?, &access::vhost_settings(c.request)?).await)
         }),
     command("set_vhost_tags", &["name", "tags*"], "Setting tags for vhost \"{name}\" to {tags} ...", Kind::Done(""))
         .own_entries()
@@ -101,27 +99,31 @@ pub const COMMANDS: &[Command] = &[
         .own_entries()
         .about("Deletes a virtual host with its contents and closes its connections")
         .example("shop")
-        .runs(&async |c| reply(vhosts::delete(c.broker()?, OPERATOR, c.arg("name")?).await)),
+        .dry_run(DryRun::Rehearsal)
+        .runs(&async |c| access::delete_vhost(c).await),
     command(
         "set_vhost_limits",
         &["definition"],
         "Setting vhost limits to \"{definition}\" for vhost \"{vhost}\" ...",
         Kind::Done(""),
     )
-    .dry_run(DryRun::Validate(policies::validate_vhost_limits))
+    .validate(policies::validate_vhost_limits)
     .exits(&[(Code::Invalid, Exit::Unavailable)])
     .own_entries()
     .about("Sets `max-connections`, `max-queues` and `max-bytes` from a JSON object")
     .example(r#"-p shop '{"max-connections": 500, "max-queues": 20000}'"#)
-    .runs(&async |c| policies::set_vhost_limits(c.broker()?, c.request).await),
+    .dry_run(DryRun::Rehearsal)
+    .runs(&async |c| policies::set_vhost_limits(c.parameters()?, c.request).await),
     command("clear_vhost_limits", &[], "Clearing vhost \"{vhost}\" limits ...", Kind::Done(""))
         .own_entries()
         .about("Removes the virtual host's limits")
-        .runs(&async |c| policies::clear_vhost_limits(c.broker()?, c.request).await),
+        .dry_run(DryRun::Rehearsal)
+        .runs(&async |c| policies::clear_vhost_limits(c.parameters()?, c.request).await),
     query("list_vhost_limits", &[], "", Kind::Own(Own::ListLimits(limits::Owner::Vhost)))
         .options(&["global"])
         .of(DIAGNOSTICS)
         .about("Lists the limits of one virtual host or all")
+        .lists_metadata()
         .runs(&async |c| policies::list_vhost_limits(c.broker()?, c.request)),
     command(
         "reconcile_vhosts",

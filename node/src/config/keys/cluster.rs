@@ -71,10 +71,11 @@ pub(super) const FORMATION: &[Key] = &[
         .parsed(|d, _, v| set(&mut d.kubernetes.ordinal_start, value::integer(v, 0..=u32::MAX.into()))),
     key(
         "cluster_formation.k8s.min_pods",
-        "1",
+        "",
         "a new cluster [waits for this many pods](../guides/kubernetes.md#a-lost-volume)",
     )
-    .parsed(|d, _, v| set(&mut d.kubernetes.min_pods, value::integer(v, 1..=1000))),
+    .parsed(|d, _, v| set(&mut d.kubernetes.min_pods, value::integer(v, 1..=1000).map(Some)))
+    .unset("a majority of `target_cluster_size_hint`, or else 2"),
     key("cluster_formation.discovery_retry_limit", "30", "retries of a failed lookup in DNS, Consul or etcd")
         .limit(|s| &mut s.cluster.retry_limit)
         .shown(|s| s.cluster.retry_limit.map_or(json!("unlimited"), Into::into)),
@@ -83,12 +84,13 @@ pub(super) const FORMATION: &[Key] = &[
         .shown_parsed(),
     key(
         "cluster_formation.target_cluster_size_hint",
-        "1",
-        "imported queues and bindings wait for this many nodes, and so does a new cluster [with Consul or \
-         etcd](../guides/clustering.md#consul-and-etcd)",
+        "",
+        "the number of nodes, which imported queues and bindings wait for, and which lets a \
+         [discovered](../guides/clustering.md#peer-discovery) cluster form",
     )
-    .parsed(|d, _, v| set(&mut d.settings.cluster.target_size_hint, value::integer(v, 1..=1000)))
-    .shown(|s| s.cluster.target_size_hint.into()),
+    .parsed(|d, _, v| set(&mut d.settings.cluster.target_size_hint, value::integer(v, 1..=1000).map(Some)))
+    .unset("1, and 2 for discovery")
+    .shown(|s| s.cluster.target_size_hint.unwrap_or(1).into()),
 ];
 
 pub(super) const METADATA: &[Key] = &[

@@ -41,9 +41,6 @@ pub(super) const FIRST_BOOT: &[Key] = &[
         ];
         value::word(v, &known)
     }),
-    key("definitions.skip_if_unchanged", "false", "skips the import if the files are the same as at the last one")
-        .boolean(|s| &mut s.definitions.skip_if_unchanged)
-        .shown_parsed(),
     key("definitions.hashing.algorithm", "sha256", "or `sha224`, `sha384`, `sha512`").parsed(|d, _, v| {
         let known = [
             // SHA-256 stands in for SHA-1, since the hash is compared only with hashes that Warren wrote.

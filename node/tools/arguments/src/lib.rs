@@ -38,8 +38,10 @@ pub struct Globals {
     pub headers: bool,
     /// `--formatter`.
     pub formatter: Option<Formatter>,
-    /// `--dry-run`.
+    /// `--dry-run`, or `--preview`.
     pub dry_run: bool,
+    /// `--validate`.
+    pub validate: bool,
     /// `--longnames`.
     pub long_names: bool,
     /// `--erlang-cookie`.
@@ -66,6 +68,7 @@ impl Default for Globals {
             headers: true,
             formatter: None,
             dry_run: false,
+            validate: false,
             long_names: false,
             secret: None,
             secret_file: None,
@@ -180,7 +183,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("since", None, true),
     ("until", None, true),
     ("discard", None, false),
-    ("preview", None, false),
+    ("allow-skips", None, false),
     ("planned", None, false),
     ("drill", None, false),
     ("accept-uncovered", None, false),
@@ -278,7 +281,8 @@ fn global(
             };
         }
         "--formatter" => globals.formatter = Some(Formatter::parse(&value()?)?),
-        "--dry-run" => globals.dry_run = on,
+        "--dry-run" | "--preview" => globals.dry_run = on,
+        "--validate" => globals.validate = on,
         "-l" | "--longnames" => globals.long_names = on,
         "--erlang-cookie" => globals.secret = Some(value()?),
         "--cookie-file" => globals.secret_file = Some(value()?.into()),

@@ -50,7 +50,9 @@ impl HttpTarget {
         match status {
             200..=299 => Ok(Some(body)),
             404 => Ok(None),
-            400 | 405 | 412 => Err(Rejected(reason().trim_start_matches("Failed to import definitions: ").to_owned())),
+            400 | 405 | 409 | 412 => {
+                Err(Rejected(reason().trim_start_matches("Failed to import definitions: ").to_owned()))
+            }
             401 if json(&body)["error"] == "not_authorised" && self.verified && method != "GET" => {
                 Err(Rejected(reason()))
             }
@@ -74,7 +76,7 @@ impl Target for HttpTarget {
     }
 
     fn import(&mut self, document: &str, _via: Option<&str>) -> Result<Vec<String>, TargetError> {
-        let summary = json(&self.require("POST", "definitions?summary=true", document)?);
+        let summary = json(&self.require("POST", "definitions?summary=true&allow_skips=true", document)?);
         Ok(serde_json::from_value(summary["notices"].clone()).unwrap_or_default())
     }
 

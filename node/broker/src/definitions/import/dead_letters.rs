@@ -46,6 +46,9 @@ impl Run<'_> {
     /// that queue and its bindings are needed after the step, and must take no messages before it. So they become part
     /// of the step.
     pub(super) async fn take_with_routes(&self, mut steps: Vec<Step>, routes: Topology<'_>) -> Result<(), ImportError> {
+        if steps.is_empty() {
+            return Ok(());
+        }
         let view = self.target.metadata.projections().load();
         let step_of = |steps: &[Step], vhost: &Option<String>, queue: &str| {
             steps.iter().position(|step| step.concerns(vhost_of(vhost), queue, &view))
@@ -69,7 +72,7 @@ impl Run<'_> {
         for write in steps.iter().flat_map(|step| &step.objects) {
             metadata.write(write.clone()).await.map_err(|why| Failure::from(why).of("a new queue".to_owned()))?;
         }
-        let with_queues = Run::new(Target { metadata: &metadata, ..self.target }, self.actor, self.count, self.costs);
+        let with_queues = Run::new(Target { metadata: &metadata, ..self.target }, self.actor, self.count, self.mode);
 
         let mut earlier = Vec::new();
         for of in routes.bindings {
@@ -82,7 +85,8 @@ impl Run<'_> {
             steps[index].objects.extend(prepared.map(|(write, _)| write));
             self.count.add(1);
         }
-        with_queues.notices.into_inner().into_iter().for_each(|text| self.notice(text));
+        self.notices.lock().append(with_queues.notices.into_inner());
+        self.skipped.lock().append(with_queues.skipped.into_inner());
         self.bindings(&earlier).await?;
 
         for step in steps {

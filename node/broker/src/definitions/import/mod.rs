@@ -1,12 +1,13 @@
 //! Imports a document, one kind of object after the other, with many objects in each metadata command.
 //!
-//! Existing queues, exchanges and bindings stay as they are, other existing objects are overwritten, and nothing is
-//! deleted. So an import that stopped halfway can simply be repeated. The settings of existing queues change
-//! in one [`step`] for each virtual host.
+//! The whole document is [planned](plan) first, so that one that is invalid or loses messages changes nothing. Existing
+//! queues, exchanges and bindings stay as they are, other existing objects are overwritten, and nothing is deleted. So an
+//! import that an outage has stopped can simply be repeated. The settings of existing queues change in one [`step`] for
+//! each virtual host.
 
 mod dead_letters;
-mod forecast;
 mod identities;
+mod plan;
 mod rehearsal;
 mod rejection;
 mod settings;
@@ -28,14 +29,15 @@ use warren_metastore::projections::Policies;
 use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::document::{self, Document};
-use super::queue_arguments::{self, Patches};
+use super::queue_arguments::Patches;
 use crate::access::{Account, Revoked};
+use crate::changes::{Mode, Refusal};
 use crate::node::Broker;
 use crate::operations::admin::AdminError;
-use crate::operations::admin::arguments::{Mode, Plan};
+use crate::operations::admin::arguments::Plan;
 use crate::operations::policy::{OPERATOR_POLICY, SetError, VHOST_LIMITS};
 use crate::operations::{Actor, rules};
-pub use forecast::{Forecast, ForecastError};
+pub use plan::ImportPlan;
 pub use rehearsal::{Rehearsal, RehearsalError};
 use rejection::Rejection;
 use step::Step;
@@ -43,8 +45,8 @@ use target::Target;
 
 /// The user that imported objects name as their creator.
 const USER: &str = "definitions";
-/// Notices that are kept; further ones are counted.
-const MAX_NOTICES: usize = 1000;
+/// Lines of each kind that an import reports; further ones are counted.
+const MAX_LINES: usize = 1000;
 
 /// Delay before a deferred import is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -67,14 +69,22 @@ impl Count {
     }
 }
 
-/// Whether an import assesses what its changes cost existing queues.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Costs {
-    /// No queue is asked, so that the import waits for no queue's node.
-    Ignored,
-    /// Existing queues also get the document's arguments, as far as this mode allows. The notices name the other queues
-    /// that lose messages to the document's policies.
-    WithArguments(Mode),
+/// What an import may do.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ImportOptions {
+    /// It may lose messages, except those of protected queues, and skip objects.
+    pub is_forced: bool,
+    /// It may skip objects.
+    pub allows_skips: bool,
+    /// Existing queues also get the document's arguments.
+    pub updates_arguments: bool,
+}
+
+impl ImportOptions {
+    /// The mode in which the import's plan is checked.
+    pub fn mode(self) -> Mode {
+        Mode::of(false, self.is_forced)
+    }
 }
 
 /// What an import did.
@@ -82,15 +92,19 @@ pub enum Costs {
 pub struct Imported {
     /// Objects of the document.
     pub objects: usize,
-    /// What was left out or has no effect, a line each.
+    /// What has no effect, and what was lost to a forced change, a line each.
     pub notices: Vec<String>,
+    /// The objects that were left out, each with its reason.
+    pub skipped: Vec<String>,
+    /// The objects that were created or overwritten.
+    pub written: Vec<String>,
     /// Some of it waits for more nodes.
     pub is_partial: bool,
     /// The changes of arguments that were stored. The queues may not have applied them yet.
     pub updated: Vec<Plan>,
 }
 
-/// Why an import stopped. The objects before the one that it names were imported.
+/// Why an import was refused, or stopped.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{what}: {why}")]
 pub struct ImportError {
@@ -103,8 +117,10 @@ pub struct ImportError {
 }
 
 /// What kind of failure stopped an import.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImportFailure {
+    /// The plan loses messages or skips objects.
+    Refused(Refusal),
     /// The object is invalid, or the cluster cannot take it.
     Rejected,
     /// The importing user was deleted or demoted, or its token has expired.
@@ -122,46 +138,64 @@ struct Run<'a> {
     /// The account from which the actor's rights come, as it was when the import began.
     account: Mutex<Option<Account>>,
     count: &'a Count,
-    costs: Costs,
+    mode: Mode,
     updated: Mutex<Vec<Plan>>,
-    notices: Mutex<Vec<String>>,
-    more_notices: AtomicUsize,
+    notices: Mutex<Lines>,
+    skipped: Mutex<Lines>,
+    written: Mutex<Lines>,
     fault: Mutex<Option<ImportError>>,
     user: Arc<str>,
+}
+
+/// A bounded list of lines for an operator.
+#[derive(Default)]
+struct Lines {
+    first: Vec<String>,
+    more: usize,
+}
+
+impl Lines {
+    fn push(&mut self, line: impl FnOnce() -> String) {
+        if self.first.len() < MAX_LINES {
+            self.first.push(line());
+        } else {
+            self.more += 1;
+        }
+    }
+
+    fn append(&mut self, other: Lines) {
+        other.first.into_iter().for_each(|line| self.push(|| line));
+        self.more += other.more;
+    }
+
+    fn finish(mut self) -> Vec<String> {
+        self.first.extend((self.more > 0).then(|| format!("and {} more of the kind", self.more)));
+        self.first
+    }
 }
 
 /// The write that stores an object, with its approximate size in bytes. `None` if nothing has to be written.
 type Prepared = Result<Option<(Write, usize)>, Rejection>;
 
 impl Broker {
-    /// [`import_definitions_as`](Self::import_definitions_as) for a node that boots.
-    pub async fn import_definitions(
-        self: &Arc<Self>,
-        document: Document,
-        count: &Count,
-    ) -> Result<Imported, ImportError> {
-        self.import_definitions_as(&Actor::Operator, document, count, Costs::Ignored).await
-    }
-
-    /// Imports a document for an administrator. Queues and bindings are deferred until the cluster has its target size.
+    /// Imports a document for an administrator, unless its plan is refused. Queues and bindings are deferred until the
+    /// cluster has its target size.
     #[warren_env::boxed]
-    pub async fn import_definitions_as(
+    pub async fn import_definitions(
         self: &Arc<Self>,
         actor: &Actor,
         document: Document,
+        options: ImportOptions,
         count: &Count,
-        costs: Costs,
     ) -> Result<Imported, ImportError> {
-        let patches = match costs {
-            Costs::WithArguments(_) => queue_arguments::differences(&document, &self.metadata)
-                .map_err(|error| Failure::from(Rejection::from(error)).of("a queue's arguments".to_owned()))?,
-            Costs::Ignored => Patches::new(),
-        };
+        let checked = self.plan_import(actor, &document, options).await?.plan.check(options.mode());
+        checked.map_err(|refusal| Failure::from(refusal).of("the definitions".to_owned()))?;
 
+        let patches = self.patches(&document, options)?;
         let target = self.config.target_cluster_size;
         let nodes = self.metadata.nodes().len();
         let (now, later) = if nodes < target { document.split() } else { (document, Document::default()) };
-        let mut imported = Run::new(Target::of(self), actor, count, costs).import(&now, patches).await?;
+        let mut imported = Run::new(Target::of(self), actor, count, options.mode()).import(&now, patches).await?;
 
         let waiting = later.queues.len() + later.bindings.len();
         if waiting > 0 {
@@ -196,12 +230,12 @@ async fn import_later(broker: Weak<Broker>, target: usize) {
 
         let Some(document) = here.waiting_definitions.lock().front().cloned() else { return };
         let count = Count::default();
-        let run = Run::new(Target::of(&here), &Actor::Operator, &count, Costs::Ignored);
+        let run = Run::new(Target::of(&here), &Actor::Operator, &count, Mode::Safe);
         let outcome = run.import(&document, Patches::new()).await;
         match outcome {
             Ok(imported) => {
                 tracing::info!(objects = imported.objects, "queues and bindings of definitions were imported");
-                imported.notices.iter().for_each(|notice| tracing::warn!("{notice}"));
+                imported.skipped.iter().chain(&imported.notices).for_each(|notice| tracing::warn!("{notice}"));
             }
             Err(error) if matches!(error.kind, ImportFailure::NoQuorum | ImportFailure::Timeout) => {
                 tracing::warn!(%error, "queues and bindings of definitions were not all imported yet");
@@ -222,16 +256,17 @@ async fn import_later(broker: Weak<Broker>, target: usize) {
 }
 
 impl<'a> Run<'a> {
-    fn new(target: Target<'a>, actor: &'a Actor, count: &'a Count, costs: Costs) -> Self {
+    fn new(target: Target<'a>, actor: &'a Actor, count: &'a Count, mode: Mode) -> Self {
         Run {
             target,
             actor,
             account: Mutex::new(actor.account(target.metadata)),
             count,
-            costs,
+            mode,
             updated: Mutex::default(),
             notices: Mutex::default(),
-            more_notices: AtomicUsize::new(0),
+            skipped: Mutex::default(),
+            written: Mutex::default(),
             fault: Mutex::default(),
             user: USER.into(),
         }
@@ -239,12 +274,14 @@ impl<'a> Run<'a> {
 
     async fn import(self, document: &Document, patches: Patches) -> Result<Imported, ImportError> {
         self.all(document, patches).await?;
-        let mut notices = self.notices.into_inner();
-        match self.more_notices.into_inner() {
-            0 => {}
-            more => notices.push(format!("and {more} more of the kind, which are in the node's log")),
-        }
-        Ok(Imported { objects: self.count.get().0, notices, is_partial: false, updated: self.updated.into_inner() })
+        Ok(Imported {
+            objects: self.count.get().0,
+            notices: self.notices.into_inner().finish(),
+            skipped: self.skipped.into_inner().finish(),
+            written: self.written.into_inner().finish(),
+            is_partial: false,
+            updated: self.updated.into_inner(),
+        })
     }
 
     async fn all(&self, document: &Document, patches: Patches) -> Result<(), ImportError> {
@@ -276,9 +313,7 @@ impl<'a> Run<'a> {
         let what =
             |of: &document::Permission| format!("permissions of user '{}' in virtual host '{}'", of.user, of.vhost);
         self.each(&document.permissions, what, |permission| self.permission(permission)).await?;
-        let what =
-            |of: &document::Exchange| format!("exchange '{}' in virtual host '{}'", of.name, vhost_of(&of.vhost));
-        self.each(&document.exchanges, what, |exchange| self.exchange(exchange)).await?;
+        self.each(&document.exchanges, named_exchange, |exchange| self.exchange(exchange)).await?;
         let what = |of: &document::TopicPermission| {
             format!(
                 "topic permission of user '{}' on exchange '{}' in virtual host '{}'",
@@ -321,6 +356,7 @@ impl<'a> Run<'a> {
                 parameter.value.clone(),
             );
             set.await.map_err(|error| Failure::from(error).of(what(parameter)))?;
+            self.written.lock().push(|| what(parameter));
             self.count.add(1);
         }
 
@@ -380,7 +416,10 @@ impl<'a> Run<'a> {
         // user's rights stops every write that is not yet in flight.
         let make = |object: &T| self.check_actor().and_then(|()| make(object).map_err(Failure::from));
         let items = objects.iter().enumerate().map_while(|(index, object)| match make(object) {
-            Ok(Some((write, bytes))) => Some(Some(Item { index, write, bytes })),
+            Ok(Some((write, bytes))) => {
+                self.written.lock().push(|| what(object));
+                Some(Some(Item { index, write, bytes }))
+            }
             Ok(None) => {
                 self.count.add(1);
                 Some(None)
@@ -404,13 +443,12 @@ impl<'a> Run<'a> {
     }
 
     fn notice(&self, text: String) {
-        let mut notices = self.notices.lock();
-        if notices.len() < MAX_NOTICES {
-            notices.push(text);
-        } else {
-            tracing::warn!("{text}");
-            self.more_notices.fetch_add(1, Ordering::Relaxed);
-        }
+        self.notices.lock().push(|| text);
+    }
+
+    /// Notes that an object is left out.
+    fn skip(&self, what: &str, why: &str) {
+        self.skipped.lock().push(|| format!("{what} is left out: {why}"));
     }
 
     /// Refuses a document with more new queues than there may be, before the first one is declared.
@@ -456,6 +494,16 @@ struct Failure {
 impl Failure {
     fn of(self, what: String) -> ImportError {
         ImportError { what, why: self.why, kind: self.kind }
+    }
+
+    fn of_settings(self, vhost: &str) -> ImportError {
+        self.of(format!("queue settings in virtual host '{vhost}'"))
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Failure { why: refusal.to_string(), kind: ImportFailure::Refused(refusal) }
     }
 }
 
@@ -534,6 +582,10 @@ fn vhost_of(vhost: &Option<String>) -> &str {
 
 fn named_parameter(of: &document::Parameter) -> String {
     format!("parameter '{}' of component '{}' in virtual host '{}'", of.name, of.component, of.vhost)
+}
+
+fn named_exchange(of: &document::Exchange) -> String {
+    format!("exchange '{}' in virtual host '{}'", of.name, vhost_of(&of.vhost))
 }
 
 fn named_queue(of: &document::Queue) -> String {

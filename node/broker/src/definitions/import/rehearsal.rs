@@ -1,4 +1,4 @@
-//! Runs imports on a copy of the metadata in memory, to find out whether the real imports would fail.
+//! Runs imports and commands on a copy of the metadata in memory, to find out whether the real ones would fail.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +11,8 @@ use warren_metastore::records::{User, Vhost};
 use warren_metastore::tree::Tree;
 use warren_proto::ids::NodeId;
 
-use super::{Costs, Count, Document, Failure, ImportError, Patches, Run, Target, name, vhost_of};
+use super::{Count, Document, Failure, ImportError, Imported, Patches, Run, Target, name, vhost_of};
+use crate::changes::Mode;
 use crate::config::NodeConfig;
 use crate::node::Broker;
 use crate::operations::Actor;
@@ -35,8 +36,10 @@ pub enum RehearsalError {
 pub struct Rehearsal {
     accounts: Accounts,
     parameters: Parameters,
+    /// Those of the running node whose metadata was copied.
+    original: Option<Arc<Parameters>>,
     /// Whether the metadata began as a copy of the cluster's. Otherwise it began empty.
-    knows_cluster: bool,
+    pub(in crate::definitions) knows_cluster: bool,
 }
 
 impl Rehearsal {
@@ -65,6 +68,7 @@ impl Rehearsal {
         let mut rehearsal = Self::on(metadata, Arc::clone(config), Arc::clone(flags), Arc::clone(uri_cipher), true);
         // Share the node's bound on the threads that hash.
         rehearsal.accounts.passwords = Arc::clone(&broker.accounts.passwords);
+        rehearsal.original = Some(Arc::clone(broker.parameters()));
         rehearsal
     }
 
@@ -94,12 +98,23 @@ impl Rehearsal {
                 passwords: Arc::default(),
             },
             parameters: Parameters { config, metadata, flags, uri_cipher, extension: OnceLock::new() },
+            original: None,
             knows_cluster,
         }
     }
 
+    /// The users, permissions and virtual hosts of the copy.
+    pub fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    /// The parameters and limits of the copy.
+    pub fn parameters(&self) -> &Parameters {
+        &self.parameters
+    }
+
     /// The projections of the copy.
-    pub(super) fn view(&self) -> Arc<View> {
+    pub(in crate::definitions) fn view(&self) -> Arc<View> {
         self.parameters.metadata.projections().load()
     }
 
@@ -109,13 +124,19 @@ impl Rehearsal {
     }
 
     /// Imports `document` into the copy. Queues and bindings are included even where a node would defer them.
-    pub async fn import(&self, document: &Document) -> Result<(), ImportError> {
+    pub async fn import(&self, document: &Document) -> Result<Imported, ImportError> {
+        self.import_as(&Actor::Operator, document).await
+    }
+
+    #[warren_env::boxed]
+    pub(super) async fn import_as(&self, actor: &Actor, document: &Document) -> Result<Imported, ImportError> {
         if !self.knows_cluster {
             let assumed = self.create_referenced(document).await;
             assumed.map_err(|error| Failure::from(error).of("users and virtual hosts".to_owned()))?;
         }
-        let target = Target::without_node(&self.accounts, &self.parameters);
-        Run::new(target, &Actor::Operator, &Count::default(), Costs::Ignored).all(document, Patches::new()).await
+        let original = self.original.as_deref().unwrap_or(&self.parameters);
+        let target = Target { original, ..Target::without_node(&self.accounts, &self.parameters) };
+        Run::new(target, actor, &Count::default(), Mode::Safe).import(document, Patches::new()).await
     }
 
     /// Creates the users and virtual hosts that the objects of `document` belong to. An invalid name is skipped, since

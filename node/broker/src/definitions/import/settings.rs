@@ -73,7 +73,10 @@ impl Run<'_> {
                 }
             };
             match metadata.write(write).await {
-                Ok(_) => break,
+                Ok(_) => {
+                    self.written.lock().push(|| format!("virtual host '{}'", of.name));
+                    break;
+                }
                 Err(WriteError::Refused(MetaError::MismatchingNode { .. })) if attempts < ATTEMPTS => {}
                 Err(error) => return Err(error.into()),
             }
@@ -174,7 +177,7 @@ impl Run<'_> {
     /// Takes what concerns mirrored queues out of a policy's definition, unless it is honoured. False if nothing is
     /// left.
     fn adapt_mirroring(&self, what: &str, definition: &mut Map<String, Value>) -> bool {
-        let why = match self.target.parameters.check_mirroring(definition) {
+        let why = match self.target.original.check_mirroring(definition) {
             Ok(notes) => {
                 notes.into_iter().for_each(|note| self.notice(format!("{what} is imported, but {note}")));
                 return true;
@@ -184,7 +187,7 @@ impl Run<'_> {
 
         let mirroring = take_mirroring(definition).join(", ");
         match definition.is_empty() {
-            true => self.notice(format!("{what} is left out: it sets {mirroring} alone, and {why}")),
+            true => self.skip(what, &format!("it sets {mirroring} alone, and {why}")),
             false => {
                 self.notice(format!("{what} is imported without {mirroring}: {why}"));
             }

@@ -18,14 +18,14 @@ use warren_metastore::records::{OperatorPolicy, Policy, QueueKind};
 use warren_metastore::tree::{MetaError, Tree};
 
 use super::target::Target;
-use super::{Costs, Failure, ImportError, Rejection, Run, named_parameter};
+use super::{Failure, ImportError, Rejection, Run, named_parameter};
 use crate::Broker;
-use crate::changes::{Change, Impact, Purpose, Tense};
+use crate::changes::{Change, Plan, Tense};
 use crate::definitions::document;
 use crate::definitions::queue_arguments::{Patch, Patches};
 use crate::operations::Actor;
 use crate::operations::admin::AdminError;
-use crate::operations::admin::arguments::{Mode, Plan};
+use crate::operations::admin::arguments;
 use crate::operations::rules::ATTEMPTS;
 
 /// A valid policy or operator policy of the document.
@@ -44,7 +44,7 @@ pub(super) struct Step {
     /// All of the virtual host's policies after the step.
     policies: Policies,
     patches: Vec<Patch>,
-    /// The queues that get other settings from the policies alone.
+    /// The queues that get other settings from the policies alone. Their costs are the worst case.
     affected: Vec<Change>,
     /// The new queues and bindings that are written together with the policies.
     pub objects: Vec<Write>,
@@ -83,7 +83,8 @@ impl Step {
     ) -> Self {
         staged.sort_by_key(|one| Reverse(one.policy.priority));
         let policies = with_staged(vhost, earlier.iter().chain(&staged));
-        let affected = affected_queues(vhost, &policies, &patches);
+        let affected = Change::of_policies(vhost.queues().map(|queue| &**queue), vhost.policies(), &policies);
+        let affected = without_patched(affected, &patches);
         Step { vhost: name, staged, policies, patches, affected, objects: Vec::new() }
     }
 
@@ -148,48 +149,47 @@ fn split_by_effect(vhost: &VhostView, mut harmless: Vec<Staged>) -> (Vec<Staged>
     }
 }
 
-/// The queues without a patch that get other settings if their virtual host gets these `policies`.
-pub(super) fn affected_queues(vhost: &VhostView, policies: &Policies, patches: &[Patch]) -> Vec<Change> {
+fn without_patched(mut changes: Vec<Change>, patches: &[Patch]) -> Vec<Change> {
     let patched: BTreeSet<_> = patches.iter().map(|(queue, _)| queue.group).collect();
-    let others = vhost.queues().filter(|queue| !patched.contains(&queue.group));
-    let changes = others.filter_map(|queue| Change::of_policies(queue, vhost.policies(), policies));
-
-    let mut affected: Vec<Change> = changes.filter(|change| change.old != change.new).collect();
-    affected.sort_by(|a, b| a.queue.name.cmp(&b.queue.name));
-    affected
+    changes.retain(|change| !patched.contains(&change.queue.group));
+    changes
 }
 
 impl Broker {
-    /// Plans the `patches` under the new `policies`, assesses the plans together with the `affected` queues, and
-    /// refuses any change that `mode` does not allow. `after` has the exchanges and bindings that will exist at the
-    /// step.
-    pub(super) async fn check_step(
+    /// What the `patches` and the new `policies` together do to the queues and links of a virtual host. `after` has the
+    /// exchanges and bindings that will exist at the step.
+    pub(super) async fn plan_step(
         &self,
         actor: &Actor,
-        (patches, affected): (&[Patch], &mut [Change]),
-        (policies, after): (&Policies, &View),
-        mode: Mode,
-    ) -> Result<Vec<Plan>, AdminError> {
+        name: &str,
+        patches: &[Patch],
+        policies: &Policies,
+        after: &View,
+    ) -> Result<Plan, AdminError> {
         if !patches.is_empty() {
             let queues: Vec<&QueueTarget> = patches.iter().map(|(queue, _)| &**queue).collect();
             self.prepare_change(actor, &queues).await?;
         }
-        let mut plans = warren_env::blocking::in_place(|| {
-            let plan = |(queue, patch): &Patch| self.plan_arguments(queue, patch, Some(policies));
-            patches.iter().map(plan).collect::<Result<Vec<Plan>, AdminError>>()
+        let now = self.metadata.projections().load();
+        let vhost = now.vhost(name).ok_or_else(|| AdminError::NoSuchVhost(name.to_owned()))?;
+        let mut plan = warren_env::blocking::in_place(|| {
+            let plan = Plan::of_policies(&now, name, vhost, policies, || true);
+            let arguments = patches.iter().map(|(queue, patch)| self.plan_arguments(queue, patch, Some(policies)));
+            let arguments = arguments.collect::<Result<Vec<_>, AdminError>>()?;
+            Ok::<_, AdminError>(Plan { queues: without_patched(plan.queues, patches), arguments, ..plan })
         })?;
-        plans.retain(|plan| !plan.changes.is_empty());
-        for plan in &plans {
-            self.authorise_plan(actor, plan).await?;
+
+        // A queue that has the document's arguments after all is changed by the policies alone.
+        let unchanged = plan.arguments.extract_if(.., |plan| plan.changes.is_empty());
+        plan.queues.extend(unchanged.map(|plan| plan.effect));
+        for arguments in &plan.arguments {
+            self.authorise_plan(actor, arguments).await?;
         }
 
-        let purpose = if plans.is_empty() { Purpose::Report } else { Purpose::Decision };
-        let changes: Vec<&mut Change> = plans.iter_mut().map(|plan| &mut plan.effect).chain(affected).collect();
-        self.assess(changes, after, purpose).await;
-        for plan in &plans {
-            plan.check(mode).map_err(|refusal| refusal.of(&plan.queue))?;
-        }
-        Ok(plans)
+        let changes: Vec<&mut Change> =
+            plan.arguments.iter_mut().map(|plan| &mut plan.effect).chain(&mut plan.queues).collect();
+        self.assess(changes, after).await;
+        Ok(plan)
     }
 }
 
@@ -256,28 +256,30 @@ impl Run<'_> {
     }
 
     /// Applies a step, and reports what it has cost the queues whose arguments do not change.
-    pub(super) async fn take(&self, mut step: Step) -> Result<(), ImportError> {
-        let what = format!("queue settings in virtual host '{}'", step.vhost);
-        self.write_step(&mut step).await.map_err(|why| why.of(what))?;
+    pub(super) async fn take(&self, step: Step) -> Result<(), ImportError> {
+        let losses = self.write_step(&step).await.map_err(|why| why.of_settings(&step.vhost))?;
         self.count.add(step.staged.len());
-
-        for change in step.affected.iter().filter(|_| self.costs != Costs::Ignored) {
-            if let Some(warning) = Impact::new(change, Tense::Past).warning {
-                self.notice(format!("queue '{}' in virtual host '{}': {warning}", change.queue.name, step.vhost));
-            }
-        }
+        losses.into_iter().for_each(|loss| self.notice(loss));
         Ok(())
     }
 
-    async fn write_step(&self, step: &mut Step) -> Result<(), Failure> {
+    /// Returns the losses.
+    async fn write_step(&self, step: &Step) -> Result<Vec<String>, Failure> {
+        // A rehearsal takes no steps.
+        let Some(node) = self.target.node else { return Ok(Vec::new()) };
+        let _lock = node.policy_locks.lock(&step.vhost).await;
+
         for _ in 0..ATTEMPTS {
-            // Check again, since backlogs may have grown while the document's other objects were imported.
-            let mut plans = self.check(step).await?;
+            // Plan again, since backlogs may have grown while the document's other objects were imported.
+            let plan = self.plan_again(node, step).await?;
+            plan.check(self.mode)?;
             self.check_actor()?;
+            let losses = plan.losses(Tense::Past);
+            let mut plans = plan.arguments;
 
             // Put the queues whose policies also change first: only their records must be written in the same command
             // as the policies.
-            let has_other_policies = |plan: &Plan| plan.effect.before != plan.effect.after;
+            let has_other_policies = |plan: &arguments::Plan| plan.effect.before != plan.effect.after;
             plans.sort_by_key(|plan| !has_other_policies(plan));
             let others = step.staged.len() + step.objects.len();
             let coupled = others + plans.iter().filter(|plan| has_other_policies(plan)).count();
@@ -288,31 +290,27 @@ impl Run<'_> {
             let mut written = 0;
             let outcome = self.write_in_order(&step.vhost, &writes, coupled, &mut written).await;
             plans.truncate(written.saturating_sub(others));
-            if let Some(node) = self.target.node {
-                plans.iter().for_each(|plan| node.report_change(self.actor, plan));
-            }
+            plans.iter().for_each(|plan| node.report_change(self.actor, plan));
             self.updated.lock().append(&mut plans);
 
             match outcome {
                 // Another write has changed one of the records since it was read.
                 Err(WriteError::Refused(MetaError::MismatchingNode { .. } | MetaError::NodeNotFound { .. })) => {}
-                outcome => return Ok(outcome?),
+                outcome => return outcome.map(|()| losses).map_err(Failure::from),
             }
         }
         Err(AdminError::Contended(step.vhost.to_string()).into())
     }
 
-    async fn check(&self, step: &mut Step) -> Result<Vec<Plan>, AdminError> {
-        let (Some(node), Costs::WithArguments(mode)) = (self.target.node, self.costs) else { return Ok(Vec::new()) };
-
+    async fn plan_again(&self, node: &Broker, step: &Step) -> Result<Plan, AdminError> {
         // Write the new policies too. A queue that this step creates gets its length limit from those policies.
         let writes: Vec<Write> = step.staged.iter().map(Staged::write).chain(step.objects.iter().cloned()).collect();
         let after = node.metadata.fork();
-        let on_copy = Run::new(Target { metadata: &after, ..self.target }, self.actor, self.count, self.costs);
+        let on_copy = Run::new(Target { metadata: &after, ..self.target }, self.actor, self.count, self.mode);
         on_copy.write_in_order(&step.vhost, &writes, 0, &mut 0).await?;
 
         let view = after.projections().load();
-        node.check_step(self.actor, (&step.patches, &mut step.affected), (&step.policies, &view), mode).await
+        node.plan_step(self.actor, &step.vhost, &step.patches, &step.policies, &view).await
     }
 
     /// Applies `writes` as one command, and counts the applied ones in `written`. A command that is too large is split.

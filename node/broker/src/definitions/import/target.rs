@@ -25,6 +25,8 @@ pub(super) struct Target<'a> {
     pub flags: &'a FeatureFlags,
     pub accounts: &'a Accounts,
     pub parameters: &'a Parameters,
+    /// In a running node's rehearsal, those of the node: a copy does not know which store the cluster uses.
+    pub original: &'a Parameters,
     /// `None` in a rehearsal, which places no queue and has no memory budget.
     pub node: Option<&'a Broker>,
 }
@@ -36,7 +38,7 @@ impl<'a> Target<'a> {
 
     pub(super) fn without_node(accounts: &'a Accounts, parameters: &'a Parameters) -> Self {
         let Parameters { config, metadata, flags, .. } = parameters;
-        Target { config, metadata, flags, accounts, parameters, node: None }
+        Target { config, metadata, flags, accounts, parameters, original: parameters, node: None }
     }
 
     pub(super) fn rules(&self) -> TopologyRules<'a> {

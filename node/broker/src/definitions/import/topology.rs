@@ -1,5 +1,4 @@
-//! Imports exchanges, queues and bindings. Existing ones stay unchanged, and unsupported ones are left out with a
-//! notice.
+//! Imports exchanges, queues and bindings. Existing ones stay unchanged, and unsupported ones are skipped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +9,9 @@ use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
 
-use super::{ImportError, ImportFailure, Prepared, Rejection, Run, name, named_binding, vhost_of};
+use super::{
+    ImportError, ImportFailure, Prepared, Rejection, Run, name, named_binding, named_exchange, named_queue, vhost_of,
+};
 use crate::definitions::unsupported::{is_foreign_exchange, queue_type};
 use crate::definitions::{document, exact_binding, queue_arguments};
 use crate::operations::arguments::{self, Named};
@@ -54,10 +55,11 @@ impl Run<'_> {
     pub(super) fn exchange(&self, of: &document::Exchange) -> Prepared {
         let vhost = vhost_of(&of.vhost);
         if is_built_in(of) {
-            self.notice(format!(
-                "exchange '{}' in virtual host '{vhost}' is left out: every virtual host has its own",
-                of.name
-            ));
+            // The broker declares its own exchanges, some of them only once their feature is on.
+            let is_own = of.name.is_empty() || of.name.starts_with("amq.rabbitmq.");
+            if !is_own && self.target.metadata.exchange(vhost, &of.name).is_none() {
+                self.skip(&named_exchange(of), "the name is reserved");
+            }
             return Ok(None);
         }
         name(&of.name)?;
@@ -67,10 +69,7 @@ impl Run<'_> {
 
         let kind = ExchangeKind::from_name(&of.kind);
         if is_foreign_exchange(&kind) {
-            self.notice(format!(
-                "exchange '{}' in virtual host '{vhost}' is left out: exchanges of type {} are not available in this version",
-                of.name, of.kind
-            ));
+            self.skip(&named_exchange(of), &format!("exchanges of type {} are not available in this version", of.kind));
             return Ok(None);
         }
 
@@ -101,15 +100,14 @@ impl Run<'_> {
     /// after the queues and bindings.
     pub(super) fn queue(&self, of: &document::Queue, coming: Option<&Policies>) -> Prepared {
         let vhost = vhost_of(&of.vhost);
+        if self.target.metadata.queue_target(vhost, &of.name).is_some() {
+            return Ok(None);
+        }
         if of.name.starts_with("amq.") {
-            self.notice(format!("queue '{}' in virtual host '{vhost}' is left out: the name is reserved", of.name));
+            self.skip(&named_queue(of), "the name is reserved");
             return Ok(None);
         }
         name(&of.name)?;
-        let metadata = self.target.metadata;
-        if metadata.queue_target(vhost, &of.name).is_some() {
-            return Ok(None);
-        }
 
         // The type may be an argument or a field of its own. The argument wins.
         let mut arguments = field_json::table(&of.arguments)?;
@@ -168,11 +166,12 @@ impl Run<'_> {
             other => return Err(Rejection::DestinationType { found: other.to_owned() }),
         };
         let left_out = |why: &str| {
-            self.notice(format!("{} is left out: {why}", named_binding(of)));
+            self.skip(&named_binding(of), why);
             Ok(None)
         };
         if of.source.is_empty() {
-            return left_out("the default exchange is bound to every queue as it is");
+            let is_implicit = kind == DestinationKind::Queue && of.routing_key == of.destination;
+            return if is_implicit { Ok(None) } else { left_out("the default exchange takes no bindings") };
         }
 
         let metadata = self.target.metadata;

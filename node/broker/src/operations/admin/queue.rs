@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use warren_cluster::events::{Attributed, RequestDetails, Requester};
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::QueueKind;
 use warren_queue_host::queue::protocol::QueueStats;
 
 use super::AdminError;
@@ -17,12 +16,26 @@ use crate::operations::{Actor, Topology};
 /// What must hold for a queue to be deleted.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DeleteConditions {
-    /// It has no ready or scheduled messages. A quorum queue must hold no messages in any state.
+    /// It has no messages in any state. Unacknowledged ones count, since they return if their consumer fails.
     pub if_empty: bool,
-    /// For `if_empty`, messages in every other state count too, such as unacknowledged ones.
-    pub counts_all: bool,
+    /// For `if_empty`, every replica has to be reachable, and not only a majority.
+    pub needs_all_replicas: bool,
     /// It has no consumers.
     pub if_unused: bool,
+}
+
+impl DeleteConditions {
+    fn check(self, queue: &QueueTarget, stats: &QueueStats) -> Result<(), AdminError> {
+        let vhost = queue.vhost.to_string();
+        let name = queue.name.to_string();
+        if self.if_empty && stats.messages() + stats.gates.scheduled + stats.results > 0 {
+            return Err(AdminError::QueueNotEmpty { vhost, name });
+        }
+        if self.if_unused && !stats.consumers.is_empty() {
+            return Err(AdminError::QueueInUse { vhost, name });
+        }
+        Ok(())
+    }
 }
 
 impl Topology {
@@ -53,48 +66,23 @@ impl Topology {
         conditions: DeleteConditions,
         timeout: Duration,
     ) -> Result<u64, AdminError> {
-        let queue = self.authorised_queue(actor, Permission::Configure, vhost, name).await?;
-        self.check_deletable(&queue.record())?;
-        super::check_unprotected(&self.metadata, &queue.record())?;
-
-        let counted = match conditions.if_empty {
-            true => self.router.settled_stats(&queue, timeout).await,
-            false => self.router.queue_stats(&queue, timeout).await,
-        };
-        let depth = counted.as_ref().ok().map(|stats| (queue.group, stats.messages()));
-        let stats = match counted {
-            Ok(stats) => stats,
-            Err(error) if conditions.if_empty || conditions.if_unused => return Err(error.into()),
-            // A queue without a leader can still be deleted unconditionally.
-            Err(_) => {
-                tracing::warn!(
-                    queue = name,
-                    vhost,
-                    user = actor.name(),
-                    "deleting unavailable queue, which may have messages"
-                );
-                QueueStats::default()
-            }
-        };
-        // RabbitMQ counts only the ready messages of a classic queue, and never deletes a quorum queue on a condition.
-        // Dead letters count as well, since those without a route would be dropped.
-        let counts_all = conditions.counts_all || queue.kind == QueueKind::Quorum;
-        let check = |stats: &QueueStats| -> Result<(), AdminError> {
-            let messages = if counts_all { stats.messages() } else { stats.ready + stats.dead };
-            if conditions.if_empty && messages + stats.gates.scheduled + stats.results > 0 {
-                return Err(AdminError::QueueNotEmpty { vhost: vhost.to_owned(), name: name.to_owned() });
-            }
-            if conditions.if_unused && !stats.consumers.is_empty() {
-                return Err(AdminError::QueueInUse { vhost: vhost.to_owned(), name: name.to_owned() });
-            }
-            Ok(())
-        };
-        check(&stats)?;
+        let (queue, stats) = self.check_deletion(actor, vhost, name, conditions, timeout).await?;
+        let depth = stats.as_ref().map(|stats| (queue.group, stats.messages()));
+        let stats = stats.unwrap_or_else(|| {
+            tracing::warn!(
+                queue = name,
+                vhost,
+                user = actor.name(),
+                "deleting unavailable queue, which may have messages"
+            );
+            QueueStats::default()
+        });
+        let check = |stats: &QueueStats| conditions.check(&queue, stats);
 
         super::recheck_unprotected(&self.metadata, &queue.record(), stats.messages()).await?;
         let details = RequestDetails::of(Requester::current(), depth);
         if conditions.if_empty {
-            let deletion = if conditions.counts_all { Deletion::Prune } else { Deletion::IfEmpty };
+            let deletion = if conditions.needs_all_replicas { Deletion::Prune } else { Deletion::IfEmpty };
             self.delete_queue_if::<AdminError>(&queue, deletion, timeout, &check)
                 .by(actor.name())
                 .with_details(details)
@@ -104,6 +92,33 @@ impl Topology {
         }
         tracing::info!(%actor, queue = name, vhost, messages = stats.ready, "queue deleted");
         Ok(stats.ready)
+    }
+
+    /// The checks of [`delete_queue_as`](Self::delete_queue_as), which change nothing. Returns the queue, and its counts if
+    /// it answers.
+    #[warren_env::boxed]
+    pub async fn check_deletion(
+        &self,
+        actor: &Actor,
+        vhost: &str,
+        name: &str,
+        conditions: DeleteConditions,
+        timeout: Duration,
+    ) -> Result<(Arc<QueueTarget>, Option<QueueStats>), AdminError> {
+        let queue = self.authorised_queue(actor, Permission::Configure, vhost, name).await?;
+        self.check_deletable(&queue.record())?;
+        super::check_unprotected(&self.metadata, &queue.record())?;
+
+        let counted = match conditions.if_empty {
+            true => self.router.settled_stats(&queue, timeout).await,
+            false => self.router.queue_stats(&queue, timeout).await,
+        };
+        match counted {
+            Ok(stats) => conditions.check(&queue, &stats).map(|()| (queue, Some(stats))),
+            Err(error) if conditions.if_empty || conditions.if_unused => Err(error.into()),
+            // A queue without a leader can still be deleted unconditionally.
+            Err(_) => Ok((queue, None)),
+        }
     }
 
     /// Deletes an exchange unless its holding `queue` has messages. The caller has checked permissions.

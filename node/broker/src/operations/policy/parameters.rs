@@ -11,7 +11,8 @@ use crate::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use crate::operations::{Actor, Denied};
 
 impl Parameters {
-    /// Sets a runtime parameter. Fails for an unknown component.
+    /// Sets a runtime parameter. Fails for an unknown component. An operator policy needs a plan, and so is set with
+    /// [`Broker::change_policy`](crate::Broker::change_policy).
     #[warren_env::boxed]
     pub async fn set_parameter(
         &self,
@@ -28,8 +29,7 @@ impl Parameters {
             SHOVEL | UPSTREAM | UPSTREAM_SET => {
                 self.set_extension_parameter(actor, vhost, component, name, value).by(actor.name()).await
             }
-            POLICY => Err(SetError::OtherWay("policies may not be set using this method")),
-            OPERATOR_POLICY => self.set_policy(actor, Kind::Operator, operator_policy(vhost, name, &value)?).await,
+            POLICY | OPERATOR_POLICY => Err(SetError::OtherWay("policies may not be set using this method")),
             VHOST_LIMITS => {
                 // RabbitMQ exports an empty list once the last limit has been cleared.
                 let value = if value.as_array().is_some_and(Vec::is_empty) { Map::new().into() } else { value };
@@ -51,10 +51,8 @@ impl Parameters {
     ) -> Result<(), SetError> {
         self.authorise_parameter(actor, vhost, component).await?;
         self.must_exist(vhost)?;
-        match component {
-            POLICY => return Err(SetError::OtherWay("policies may not be cleared using this method")),
-            OPERATOR_POLICY => return self.clear_policy(actor, Kind::Operator, vhost, name).await,
-            _ => {}
+        if matches!(component, POLICY | OPERATOR_POLICY) {
+            return Err(SetError::OtherWay("policies may not be cleared using this method"));
         }
 
         let there = Parameter::get(&self.metadata.tree(), vhost, component, name).map(|p| p.is_some());

@@ -28,17 +28,15 @@ pub struct PolicySpec {
 }
 
 impl PolicySpec {
-    /// Runs the checks of [`Parameters::set_policy`] that need no cluster.
+    /// Runs the checks of a policy that need no cluster.
     pub fn validate(self, kind: Kind) -> Result<(), SetError> {
         checked(kind, self).map(drop)
     }
 }
 
 impl Parameters {
-    /// Creates or replaces a policy or an operator policy.
-    #[warren_env::boxed]
-    pub async fn set_policy(&self, actor: &Actor, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
-        self.authorise_policy(actor, kind, &spec.vhost).await?;
+    /// Creates or replaces a policy or an operator policy. The caller has authorised and planned that.
+    pub(crate) async fn store_policy(&self, actor: &Actor, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
         let (policy, notes) = self.draft_policy(kind, spec)?;
         for note in notes {
             tracing::warn!(policy = %policy.name, vhost = %policy.vhost, "{note}");
@@ -89,12 +87,14 @@ impl Parameters {
         Ok(warren_cluster::policy::mirroring_notes(definition, &nodes))
     }
 
-    /// Removes a policy or an operator policy.
-    #[warren_env::boxed]
-    pub async fn clear_policy(&self, actor: &Actor, kind: Kind, vhost: &str, name: &str) -> Result<(), SetError> {
-        self.authorise_policy(actor, kind, vhost).await?;
-        self.check_policy_exists(kind, vhost, name)?;
-
+    /// Removes a policy or an operator policy. The caller has authorised and planned that.
+    pub(crate) async fn remove_policy(
+        &self,
+        actor: &Actor,
+        kind: Kind,
+        vhost: &str,
+        name: &str,
+    ) -> Result<(), SetError> {
         let write = match kind {
             Kind::Policy => Policy::clear(vhost, name),
             Kind::Operator => OperatorPolicy::clear(vhost, name),
@@ -116,7 +116,7 @@ impl Parameters {
         if exists.unwrap_or(true) { Ok(()) } else { Err(SetError::NotFound) }
     }
 
-    async fn authorise_policy(&self, actor: &Actor, kind: Kind, vhost: &str) -> Result<(), Denied> {
+    pub(crate) async fn authorise_policy(&self, actor: &Actor, kind: Kind, vhost: &str) -> Result<(), Denied> {
         match kind {
             Kind::Policy => actor.require_policymaker(&self.metadata, vhost).await,
             Kind::Operator => actor.require_administrator(),
@@ -174,7 +174,7 @@ pub(crate) fn checked_except(kind: Kind, spec: PolicySpec, kept: &[&str]) -> Res
 }
 
 /// An operator policy written as a parameter.
-pub(crate) fn operator_policy(vhost: &str, name: &str, value: &Value) -> Result<PolicySpec, SetError> {
+pub fn operator_policy(vhost: &str, name: &str, value: &Value) -> Result<PolicySpec, SetError> {
     let Value::Object(fields) = value else {
         return Err(SetError::Invalid(vec![format!("{name} not a list {}", term(value))]));
     };

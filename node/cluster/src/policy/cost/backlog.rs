@@ -20,6 +20,23 @@ pub struct Backlog {
     pub expiring: u64,
     /// The highest number of failed deliveries that any one message has.
     pub most_failures: u32,
+    /// What retention would delete first. `None` unless the queue is a stream whose node reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_segment: Option<OldestSegment>,
+}
+
+/// The oldest segment of a stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OldestSegment {
+    /// It is the only one, which retention never deletes.
+    Open,
+    /// Later segments follow it.
+    Closed {
+        /// The age of its newest message.
+        age_ms: u64,
+        /// The size of the later segments.
+        later_bytes: u64,
+    },
 }
 
 impl Backlog {
@@ -35,6 +52,7 @@ impl Backlog {
             dead_letters: overview.dead.max(queue.outbox().len()),
             expiring: outlook.expiring,
             most_failures: outlook.most_failures,
+            oldest_segment: None,
         }
     }
 
@@ -49,6 +67,7 @@ impl Backlog {
             dead_letters,
             expiring: queue.outlook().expiring,
             most_failures: 0,
+            oldest_segment: None,
         }
     }
 

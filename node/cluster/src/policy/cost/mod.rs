@@ -7,7 +7,7 @@ mod property;
 #[cfg(test)]
 mod tests;
 
-pub use backlog::Backlog;
+pub use backlog::{Backlog, OldestSegment};
 
 use super::change::{EffectiveSettings, Limits};
 
@@ -152,6 +152,11 @@ impl Cost {
 }
 
 impl EffectiveSettings {
+    /// Whether a length limit that removes messages is new, or lower than in `old`.
+    pub fn is_shorter_than(&self, old: &Self) -> bool {
+        self.limits.is_shorter_than(&old.limits)
+    }
+
     /// Whether a length limit bounds what the queue takes in.
     pub fn is_bounded(&self) -> bool {
         self.capacity != (None, None)
@@ -179,14 +184,17 @@ fn loss(old: &Limits, new: &Limits, backlog: Option<Backlog>) -> Loss {
 
     // A restore can leave a queue above its limits. Any change of them, even a raise, then drops the excess.
     let is_enforced_anew = old.lengths() != new.lengths();
-    let is_shorter = is_stricter(old.length, new.length) || is_stricter(old.bytes, new.bytes);
+    let retains_less =
+        is_stricter(old.retained_bytes, new.retained_bytes) || is_stricter(old.retained_ms, new.retained_ms);
     if let Some(excess) = backlog.filter(|_| is_enforced_anew).and_then(|backlog| new.excess(backlog)) {
         excess
     } else if backlog.is_none() && is_enforced_anew && new.lengths() != (None, None) {
         Loss::Unknown
-    } else if is_shorter && backlog.is_some_and(|backlog| new.excess(backlog.requeued()).is_some()) {
+    } else if new.is_shorter_than(old) && backlog.is_some_and(|backlog| new.excess(backlog.requeued()).is_some()) {
         Loss::IfRequeued
-    } else if is_stricter(old.retained_bytes, new.retained_bytes) || is_stricter(old.retained_ms, new.retained_ms) {
+    } else if retains_less
+        && backlog.and_then(|backlog| backlog.oldest_segment).is_none_or(|oldest| new.deletes(oldest))
+    {
         Loss::Segments
     } else if is_stricter(old.expires_ms, new.expires_ms) {
         Loss::QueueIfUnused
@@ -209,6 +217,17 @@ impl Loss {
 impl Limits {
     fn lengths(&self) -> (Option<u64>, Option<u64>) {
         (self.length, self.bytes)
+    }
+
+    fn is_shorter_than(&self, old: &Limits) -> bool {
+        is_stricter(old.length, self.length) || is_stricter(old.bytes, self.bytes)
+    }
+
+    /// Whether this retention deletes a stream's oldest segment at once.
+    fn deletes(&self, oldest: OldestSegment) -> bool {
+        let OldestSegment::Closed { age_ms, later_bytes } = oldest else { return false };
+        self.retained_ms.is_some_and(|limit| age_ms >= limit)
+            || self.retained_bytes.is_some_and(|limit| later_bytes >= limit)
     }
 
     fn excess(&self, Backlog { messages, bytes, .. }: Backlog) -> Option<Loss> {

@@ -33,6 +33,21 @@ fn only_limits_that_remove_waiting_messages_are_a_loss() {
 }
 
 #[test]
+fn a_shorter_retention_is_a_loss_only_if_it_deletes_a_segment() {
+    let closed = OldestSegment::Closed { age_ms: 7_200_000, later_bytes: 500 };
+    for (policy, oldest, expected) in [
+        (json!({"max-age": "1s"}), OldestSegment::Open, Loss::Nothing),
+        (json!({"max-age": "3h", "max-length-bytes": 501}), closed, Loss::Nothing),
+        (json!({"max-age": "1h"}), closed, Loss::Segments),
+        (json!({"max-length-bytes": 500}), closed, Loss::Segments),
+    ] {
+        let [old, new] = [json!({}), policy.clone()].map(|policy| settings(Stream, json!({}), policy));
+        let backlog = Backlog { oldest_segment: Some(oldest), ..backlog() };
+        assert_eq!(Cost::of_change((&old, Nowhere), (&new, Nowhere), Some(backlog)).loss, expected, "{policy}");
+    }
+}
+
+#[test]
 fn a_queue_above_its_limit_loses_the_excess_once_it_stops_rejecting() {
     let old = settings(Quorum, json!({"x-max-length": 10, "x-overflow": "reject-publish"}), json!({}));
     let new = settings(Quorum, json!({"x-max-length": 10}), json!({}));

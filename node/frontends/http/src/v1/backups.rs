@@ -46,6 +46,7 @@ pub fn routes() -> Vec<Route> {
             "again:boolean?",
             "drill:boolean?",
             "allow_overflow:boolean?",
+            "force:boolean?",
             "restart_ttl:boolean?",
             "rate:integer?",
         ]),

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use warren_broker::definitions::Document;
 use warren_broker::definitions::export::{PBKDF2_WARNING, has_pbkdf2_hashes};
+use warren_broker::definitions::{Document, ImportOptions};
 use warren_broker::identity;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_management::{Error, Progress, definitions, prune, vhost_definitions};
@@ -43,7 +43,8 @@ pub fn routes() -> Vec<Route> {
         Route::new(pattern, Administrator, "Import definitions", import)
             .audit(Audit::Stepwise("import_definitions"))
             .body(SECTIONS)
-            .query(&["summary:boolean?"])
+            .query(&["summary:boolean?", "allow_skips:boolean?"])
+            .query(super::policies::PLANNED)
     };
     vec![
         export("GET /definitions"),
@@ -106,9 +107,20 @@ async fn import(call: Call) -> Result {
     let (text, redirect) = upload(&call).await?;
     let vhost = call.optional_param("vhost").map(str::to_owned);
     let with_summary = call.flag("summary")?;
+    let options = ImportOptions {
+        is_forced: call.flag("force")?,
+        allows_skips: call.flag("allow_skips")?,
+        updates_arguments: false,
+    };
+    let is_dry_run = call.flag("dry_run")?;
     let parse = move || parse(&text, vhost.as_deref());
     let document = warren_env::blocking::spawn(parse).await.map_err(Error::internal)??;
-    let summary = definitions::import(&call.broker, &call.actor(), document, None, &Progress::default()).await?;
+    if is_dry_run {
+        return ok(json!(definitions::plan(&call.broker, &call.actor(), (document, None), options).await?));
+    }
+
+    let summary =
+        definitions::import(&call.broker, &call.actor(), (document, None), options, &Progress::default()).await?;
     match redirect {
         Some(location) => Ok(with_header(StatusCode::SEE_OTHER.into_response(), "location", &location)),
         None if with_summary => ok(json!(summary)),

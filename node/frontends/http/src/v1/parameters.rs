@@ -1,13 +1,15 @@
 //! Runtime parameters of virtual hosts and of the cluster.
 
 use serde_json::{Value, json};
-use warren_broker::operations::policy::OPERATOR_POLICY;
+use warren_broker::operations::policy::{OPERATOR_POLICY, operator_policy};
 use warren_broker::policy::Kind;
 use warren_management::policies;
+use warren_management::policy_changes::PolicyEdit;
 
+use super::policies::{PLANNED, change, clearing};
 use crate::Role::{Administrator, Policymaker};
 use crate::reply::stored;
-use crate::{Call, Result, Route, no_content};
+use crate::{ApiError, Call, Result, Route, no_content};
 
 pub fn routes() -> Vec<Route> {
     let list = |pattern| Route::new(pattern, Policymaker, "List parameters", list).paged();
@@ -18,9 +20,11 @@ pub fn routes() -> Vec<Route> {
         Route::new("GET /parameters/{component}/{vhost}/{name}", Policymaker, "Get a parameter", get),
         Route::new("PUT /parameters/{component}/{vhost}/{name}", Policymaker, "Set a parameter", put)
             .own_entries()
-            .body(&["value:any"]),
+            .body(&["value:any"])
+            .query(PLANNED),
         Route::new("DELETE /parameters/{component}/{vhost}/{name}", Policymaker, "Clear a parameter", delete)
-            .own_entries(),
+            .own_entries()
+            .query(PLANNED),
         Route::new("GET /global-parameters", Policymaker, "List global parameters", list_global).paged(),
         Route::new("GET /global-parameters/{name}", Policymaker, "Get a global parameter", get_global),
         Route::new("PUT /global-parameters/{name}", Administrator, "Set a global parameter", put_global)
@@ -55,6 +59,9 @@ async fn selected(call: &Call) -> Result<Vec<Value>> {
 fn writable_component(call: &Call) -> Result<&str> {
     if call.param("component") == OPERATOR_POLICY {
         super::policies::check_unrestricted(call, Kind::Operator)?;
+        call.actor().require_administrator()?;
+    } else if call.flag("dry_run")? {
+        return Err(ApiError::bad_request("of the parameters, only operator policies have a dry run"));
     }
     Ok(call.param("component"))
 }
@@ -71,6 +78,10 @@ async fn put(call: Call) -> Result {
     let component = writable_component(&call)?;
     let value = call.json()?.value("value")?.clone();
     let existed = !selected(&call).await?.is_empty();
+    if component == OPERATOR_POLICY {
+        let edit = PolicyEdit::Set(operator_policy(call.param("vhost"), call.param("name"), &value)?);
+        return change(&call, Kind::Operator, edit).await?.map_or_else(|| stored(existed), Ok);
+    }
     call.broker
         .parameters()
         .set_parameter(&call.actor(), call.param("vhost"), component, call.param("name"), value)
@@ -80,7 +91,10 @@ async fn put(call: Call) -> Result {
 
 async fn delete(call: Call) -> Result {
     let component = writable_component(&call)?;
-    selected(&call).await?.first().ok_or_else(crate::ApiError::not_found)?;
+    selected(&call).await?.first().ok_or_else(ApiError::not_found)?;
+    if component == OPERATOR_POLICY {
+        return change(&call, Kind::Operator, clearing(&call)).await?.map_or_else(no_content, Ok);
+    }
     call.broker.parameters().clear_parameter(&call.actor(), call.param("vhost"), component, call.param("name")).await?;
     no_content()
 }

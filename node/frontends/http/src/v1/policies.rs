@@ -1,27 +1,30 @@
 //! Policies and operator policies.
 
+use axum::response::Response;
 use serde_json::{Value, json};
 use warren_broker::operations::policy::PolicySpec;
 use warren_broker::policy::Kind;
-use warren_management::policy_changes::{QueueChange, Totals};
+use warren_management::policy_changes::PolicyEdit;
 use warren_management::{policies, policy_changes, policy_preview};
 use warren_metastore::records::{ApplyTo, Policy};
 
 use crate::Role::{Administrator, Management, Policymaker};
 use crate::listing::Listing;
 use crate::reply::stored;
-use crate::{ApiError, Audit, Call, Result, Route, no_content};
+use crate::{ApiError, Audit, Call, Result, Route, no_content, ok};
 
 const BODY: &[&str] = &["pattern:string", "definition:object", "priority:integer?", "apply-to:string?"];
+/// The query parameters of a change that has a plan.
+pub(super) const PLANNED: &[&str] = &["dry_run:boolean?", "force:boolean?"];
 
 pub fn routes() -> Vec<Route> {
     let list = |pattern, kind| Route::new(pattern, Management, "List policies", move |call| list(call, kind)).paged();
     let get = |pattern, kind| Route::new(pattern, Management, "Get a policy", move |call| get(call, kind));
     let put = |pattern, role, kind| {
-        Route::new(pattern, role, "Set a policy", move |call| put(call, kind)).own_entries().body(BODY)
+        Route::new(pattern, role, "Set a policy", move |call| put(call, kind)).own_entries().body(BODY).query(PLANNED)
     };
     let delete = |pattern, role, kind| {
-        Route::new(pattern, role, "Delete a policy", move |call| delete(call, kind)).own_entries()
+        Route::new(pattern, role, "Delete a policy", move |call| delete(call, kind)).own_entries().query(PLANNED)
     };
     let changes = |pattern, role, kind| {
         let route = Route::new(pattern, role, "List what a policy would change", move |call| changes(call, kind));
@@ -104,7 +107,9 @@ async fn put(call: Call, kind: Kind) -> Result {
     check_unrestricted(&call, kind)?;
     let spec = spec(&call)?;
     let existed = !selected(&call, kind).await?.is_empty();
-    call.broker.parameters().set_policy(&call.actor(), kind, spec).await?;
+    if let Some(plan) = change(&call, kind, PolicyEdit::Set(spec)).await? {
+        return Ok(plan);
+    }
 
     // RabbitMQ's response has no body, so the warning goes into a header.
     let response = stored(existed)?;
@@ -114,22 +119,36 @@ async fn put(call: Call, kind: Kind) -> Result {
     })
 }
 
+/// Makes the edit as the query's `force` allows. With `dry_run`, returns the response with its plan instead.
+pub(super) async fn change(call: &Call, kind: Kind, edit: PolicyEdit) -> Result<Option<Response>> {
+    let is_forced = call.flag("force")?;
+    if call.flag("dry_run")? {
+        return ok(json!(policy_changes::plan(&call.broker, &call.actor(), kind, edit, is_forced).await?)).map(Some);
+    }
+    policy_changes::apply(&call.broker, &call.actor(), kind, edit, is_forced).await?;
+    Ok(None)
+}
+
+pub(super) fn clearing(call: &Call) -> PolicyEdit {
+    PolicyEdit::Clear { vhost: call.param("vhost").to_owned(), name: call.param("name").to_owned() }
+}
+
 async fn changes(call: Call, kind: Kind) -> Result {
-    let listing = Listing::parse(&call)?;
-    let spec = spec(&call)?;
-    changed_queues(listing, &policy_changes::of_setting(&call.broker, kind, spec).await?)
+    changed_queues(&call, kind, PolicyEdit::Set(spec(&call)?)).await
 }
 
 async fn deletion_changes(call: Call, kind: Kind) -> Result {
-    let listing = Listing::parse(&call)?;
-    let queues = policy_changes::of_clearing(&call.broker, kind, call.param("vhost"), call.param("name")).await?;
-    changed_queues(listing, &queues)
+    changed_queues(&call, kind, clearing(&call)).await
 }
 
-fn changed_queues(mut listing: Listing<'_>, queues: &[QueueChange]) -> Result {
+/// One page of the plan's queues.
+async fn changed_queues(call: &Call, kind: Kind, edit: PolicyEdit) -> Result {
+    let mut listing = Listing::parse(call)?;
+    let report = policy_changes::plan(&call.broker, &call.actor(), kind, edit, false).await?;
+    let queues = &report.queues;
     let names: Vec<&str> = queues.iter().map(|queue| queue.name.as_str()).collect();
     let page = listing.select(&names, &|at| json!(queues[at]))?;
-    listing.respond_with(json!(Totals::of(queues)), &mut page.into_iter().map(|at| json!(queues[at])))
+    listing.respond_with(json!(report.totals), &mut page.into_iter().map(|at| json!(queues[at])))
 }
 
 async fn preview(call: Call) -> Result {
@@ -156,6 +175,5 @@ async fn preview(call: Call) -> Result {
 
 async fn delete(call: Call, kind: Kind) -> Result {
     check_unrestricted(&call, kind)?;
-    call.broker.parameters().clear_policy(&call.actor(), kind, call.param("vhost"), call.param("name")).await?;
-    no_content()
+    change(&call, kind, clearing(&call)).await?.map_or_else(no_content, Ok)
 }

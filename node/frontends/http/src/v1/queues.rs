@@ -149,8 +149,11 @@ async fn put(call: Call) -> Result {
 
 async fn delete(call: Call) -> Result {
     let queue = existing(&call).await?;
-    let conditions =
-        DeleteConditions { if_empty: call.flag("if-empty")?, counts_all: false, if_unused: call.flag("if-unused")? };
+    let conditions = DeleteConditions {
+        if_empty: call.flag("if-empty")?,
+        needs_all_replicas: false,
+        if_unused: call.flag("if-unused")?,
+    };
     call.broker.topology().delete_queue_as(&call.actor(), &queue.vhost, &queue.name, conditions, COUNT_TIMEOUT).await?;
     no_content()
 }

@@ -121,6 +121,18 @@ impl StreamMachine {
         }
     }
 
+    /// What retention would delete first.
+    pub fn oldest_segment(&self) -> warren_cluster::policy::OldestSegment {
+        use warren_cluster::policy::OldestSegment;
+        match self.stream.segments().as_slice() {
+            [] | [_] => OldestSegment::Open,
+            [oldest, ..] => OldestSegment::Closed {
+                age_ms: warren_env::time::wall_ms().saturating_sub(oldest.last_timestamp_ms),
+                later_bytes: self.stream.extent().bytes - oldest.bytes,
+            },
+        }
+    }
+
     /// Leaves out the consumers of evicted nodes, except for those that still have a place in their group.
     fn listed_consumers(&self) -> impl Iterator<Item = &StreamConsumer> {
         let evicted = self.context.queue_transport.evictions().evicted();

@@ -166,7 +166,8 @@ impl Node {
             Operation::Drains => return Ok(Reply::new(self.drains().await)),
             Operation::DiskRoom => return Ok(Reply::new(self.disk_room())),
             Operation::Moves => return Ok(Reply::new(self.cluster_moves().await)),
-            Operation::Define => return self.define(page).await.map(Reply::new),
+            Operation::Define => return self.define(page, false).await.map(Reply::new),
+            Operation::DefineForced => return self.define(page, true).await.map(Reply::new),
             Operation::Begin { backup, queues, again } => {
                 return self.begin(backup, &queues, again).await.map(Reply::new);
             }

@@ -77,10 +77,14 @@ impl Node {
         Notices { notices: queues.iter().filter(|entry| entry.messages > 0).filter_map(notice).collect() }
     }
 
-    pub(super) async fn define(&self, text: Bytes) -> Result<Notices> {
+    pub(super) async fn define(&self, text: Bytes, is_forced: bool) -> Result<Notices> {
         let parsed = warren_env::blocking::spawn(move || Document::parse(&text)).await.map_err(NodeError::internal)?;
         let document = parsed.map_err(NodeError::internal)?;
-        let summary = definitions::import(&self.broker, &self.actor, document, None, &Default::default()).await?;
+        // A restore names what it skips in its warnings. Stopping there would leave the messages unrestored.
+        let options = definitions::ImportOptions { is_forced, allows_skips: true, updates_arguments: false };
+        let imported =
+            definitions::import(&self.broker, &self.actor, (document, None), options, &Default::default()).await;
+        let summary = imported.map_err(|error| error.naming_command("warren backup restore BACKUP"))?;
         Ok(Notices { notices: summary.notices })
     }
 

@@ -109,8 +109,9 @@ impl dyn Link + '_ {
         Ok(mark)
     }
 
-    pub(crate) fn define(&self, definitions: &Bytes, progress: &Progress) -> Result<Notices> {
-        let notices = self.send(&Operation::Define, definitions, progress)?;
+    pub(crate) fn define(&self, definitions: &Bytes, is_forced: bool, progress: &Progress) -> Result<Notices> {
+        let operation = if is_forced { Operation::DefineForced } else { Operation::Define };
+        let notices = self.send(&operation, definitions, progress)?;
         progress.add(0, definitions.len()).map(|()| notices)
     }
 

@@ -140,6 +140,8 @@ pub enum Operation {
     },
     /// Imports definitions, which the request carries instead of a page.
     Define,
+    /// Like `Define`, also if their policies drop waiting messages.
+    DefineForced,
     /// Declares a queue that only the broker may declare, from its definition.
     Declare(Value),
     /// Notes that the queues are being restored, and asks how many pages they have.

@@ -146,6 +146,18 @@ pub const PLAN_CONVERSION: &str = "plan_conversion";
 /// The command that tells what `forget_cluster_node` would delete.
 pub const PLAN_FORGET: &str = "plan_forget";
 
+/// The command that runs another one on a copy of the metadata.
+pub const REHEARSE: &str = "rehearse";
+
+/// The error that follows the rows of a listing from a node without a majority.
+pub const STALE_LISTING: &str = "the listing may be out of date: this node does not reach a majority of the cluster";
+
+/// The command that tells what `join_cluster` would delete.
+pub const PLAN_JOIN: &str = "plan_join";
+
+/// The command that tells what `import_definitions` would do.
+pub const PLAN_IMPORT: &str = "plan_import";
+
 #[cfg(test)]
 mod tests {
     use super::*;

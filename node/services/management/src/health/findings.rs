@@ -77,6 +77,8 @@ pub enum Problem {
     PoisonMessages,
     /// Shovels or federation upstreams have URIs that were stored under another cluster secret.
     UndecryptableUri,
+    /// A boot has not applied some objects of its definitions.
+    SkippedDefinitions,
     /// A federation link cannot drain a queue that it has left at an upstream.
     StrandedUpstreamQueue,
     /// A virtual host is at its quota of bytes.
@@ -127,7 +129,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 45] = [
+    pub const ALL: [Problem; 46] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -150,6 +152,7 @@ impl Problem {
         Problem::CommitsRefused,
         Problem::PoisonMessages,
         Problem::UndecryptableUri,
+        Problem::SkippedDefinitions,
         Problem::StrandedUpstreamQueue,
         Problem::QuotaReached,
         Problem::AbsentSessions,
@@ -200,6 +203,7 @@ impl Problem {
             Problem::CommitsRefused => "commits_refused",
             Problem::PoisonMessages => "poison_messages",
             Problem::UndecryptableUri => "undecryptable_uri",
+            Problem::SkippedDefinitions => "skipped_definitions",
             Problem::StrandedUpstreamQueue => "stranded_upstream_queue",
             Problem::QuotaReached => "quota_reached",
             Problem::AbsentSessions => "absent_sessions",

@@ -54,6 +54,7 @@ use warren_raft::majority::{self, Fitness};
 use crate::disk;
 use crate::policy_effect::Ineffective;
 use crate::standby::Lag;
+pub(crate) use rules::quoted;
 
 /// The most queues that a finding or a node's summary lists by name. Further queues are only counted.
 const MAX_NAMED: usize = 20;
@@ -85,6 +86,8 @@ pub struct Health {
     /// The queues at upstreams that federation links have left and cannot drain.
     stranded_queues: Vec<UpstreamQueue>,
     policies: Vec<Ineffective>,
+    /// What the latest boot has skipped of its definitions.
+    skipped_definitions: Vec<warren_broker::definitions::boot::Skipped>,
     /// The queues whose policy asks for atomic commits, which their type does not have.
     not_atomic: Vec<GroupName>,
     /// The virtual hosts that have a quota of bytes.
@@ -120,6 +123,7 @@ impl Health {
             undecryptable: Vec::new(),
             stranded_queues: Vec::new(),
             policies: Vec::new(),
+            skipped_definitions: Vec::new(),
             not_atomic: Vec::new(),
             quotas: Vec::new(),
             full_disks: BTreeMap::new(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use warren_broker::Broker;
 use warren_broker::alarms::Resource;
+use warren_broker::definitions::boot::Skipped;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::MemberRole;
 
@@ -51,6 +52,7 @@ impl Health {
             undecryptable: super::uris::undecryptable(broker),
             stranded_queues: super::upstream_queues::stranded(broker),
             policies,
+            skipped_definitions: Skipped::list(&broker.metadata().tree()),
             not_atomic: super::commits::of_other_types(broker),
             quotas: broker.quotas().all(),
             full_disks,

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use warren_broker::Broker;
+pub use warren_broker::definitions::ImportOptions;
 use warren_broker::definitions::export::{self, ExportError, IMPORTED_HASH};
-use warren_broker::definitions::{Costs, Count, Document, ForecastError, ImportError, ImportFailure, queue_arguments};
+use warren_broker::definitions::{Count, Document, ImportError, ImportFailure, ImportPlan, Imported, queue_arguments};
 use warren_broker::events::Attributed;
 use warren_broker::operations::admin::AdminError;
-use warren_broker::operations::admin::arguments::Plan;
 use warren_metastore::records::GlobalParameter;
 
+use crate::plans::Report;
 use crate::progress::INTERVAL;
 use crate::queues::arguments::{Mode, Outcome};
 use crate::{Actor, Cause, Code, Error, Progress, Result};
@@ -22,25 +23,37 @@ const BUFFERED_CHUNKS: usize = 4;
 /// The start of the error for an object that an import stopped at.
 pub const IMPORT_FAILED: &str = "Failed to import definitions: ";
 
+/// The command that a refusal names.
+const COMMAND: &str = "warren ctl import_definitions FILE";
+
 /// The result of an import.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct ImportSummary {
     /// The import was skipped because the document's hash is that of the last one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unchanged: bool,
     /// Objects imported.
     pub objects: usize,
-    /// What was left out or has no effect.
+    /// What was left out, has no effect, or was lost to a forced change.
     pub notices: Vec<String>,
+    /// The existing queues that got other arguments.
+    pub updated_queues: Vec<Outcome>,
 }
 
-/// What an import that changes arguments would do to existing queues.
-#[derive(Debug)]
-pub struct Forecast {
-    /// The queues that would get other arguments.
-    pub updated: Vec<Outcome>,
-    /// The other queues that would lose messages to the document's policies.
-    pub affected: Vec<Outcome>,
+/// What an import would do.
+#[derive(Debug, Serialize)]
+pub struct ImportReport {
+    /// It would be skipped because the document's hash is that of the last one.
+    pub unchanged: bool,
+    /// The objects that it would create or overwrite.
+    pub written: Vec<String>,
+    /// What would have no effect.
+    pub notices: Vec<String>,
+    /// The existing queues that would get other arguments.
+    pub updated_queues: Vec<Outcome>,
+    /// What its policies would do, what it would skip, and whether it would be refused.
+    #[serde(flatten)]
+    pub report: Report,
 }
 
 /// Streams one consistent version of the cluster's definitions, or a virtual host's, as chunks of JSON. They include
@@ -72,78 +85,88 @@ pub fn export(broker: &Broker, actor: &Actor, vhost: Option<&str>) -> Result<mps
     Ok(out)
 }
 
-/// Imports a document. Given its `hash`, skips it if the last import had the same one.
+/// Imports a document, unless its plan is refused. If `hash` is that of the last import, only arguments can change.
 #[warren_env::boxed]
 pub async fn import(
     broker: &Arc<Broker>,
     actor: &Actor,
-    document: Document,
-    hash: Option<String>,
+    (document, hash): (Document, Option<String>),
+    options: ImportOptions,
     progress: &Progress,
 ) -> Result<ImportSummary> {
     actor.require_administrator()?;
-    if is_unchanged(broker, hash.as_deref()) {
-        return Ok(ImportSummary { unchanged: true, ..ImportSummary::default() });
-    }
-    Ok(run(broker, actor, (document, hash), Costs::Ignored, progress).await?.0)
-}
-
-/// Imports a document, and gives existing queues its arguments. The whole import is checked first, so one that is refused
-/// changes nothing. If `hash` is that of the last import, only arguments change.
-#[warren_env::boxed]
-pub async fn import_with_arguments(
-    broker: &Arc<Broker>,
-    actor: &Actor,
-    (mut document, hash): (Document, Option<String>),
-    mode: Mode,
-    progress: &Progress,
-) -> Result<(ImportSummary, Vec<Outcome>)> {
-    actor.require_administrator()?;
-    let unchanged = is_unchanged(broker, hash.as_deref());
-    if unchanged {
-        document = queue_arguments::existing_queues(document, broker.metadata());
+    let (document, unchanged) = select(broker, document, hash.as_deref(), options);
+    if unchanged && !options.updates_arguments {
+        return Ok(ImportSummary { unchanged, ..ImportSummary::default() });
     }
 
-    broker.forecast_import(actor, &document, mode).await.map_err(refused)?;
-    let hash = hash.filter(|_| !unchanged);
-    let (summary, plans) = run(broker, actor, (document, hash), Costs::WithArguments(mode), progress).await?;
-    for plan in &plans {
+    let still_skipped = broker.skipped_without(&document);
+    let Imported { objects, mut notices, skipped, updated, .. } =
+        run(broker, actor, document, options, progress).await?;
+    if let Some(hash) = hash.filter(|_| !unchanged) {
+        broker.metadata().write(GlobalParameter::set(IMPORTED_HASH, hash.into())).await?;
+    }
+    if let Some(still_skipped) = still_skipped {
+        broker.keep_skipped(&still_skipped).await?;
+    }
+
+    notices.splice(..0, skipped);
+    for notice in &notices {
+        tracing::warn!("importing definitions: {notice}");
+    }
+    crate::policy_effect::all(broker).iter().for_each(crate::policy_effect::Ineffective::log);
+    tracing::info!(%actor, objects, "definitions were imported");
+
+    for plan in &updated {
         if let Some(queue) = broker.metadata().queue_target(&plan.queue.vhost, &plan.queue.name) {
             broker.await_arguments(&queue).await?;
         }
     }
-
-    let summary = if unchanged { ImportSummary { unchanged, ..ImportSummary::default() } } else { summary };
-    Ok((summary, plans.into_iter().map(|plan| Outcome::new(plan, mode)).collect()))
+    let updated_queues = updated.into_iter().map(|plan| Outcome::new(plan, options.mode())).collect();
+    Ok(ImportSummary { unchanged, objects: if unchanged { 0 } else { objects }, notices, updated_queues })
 }
 
-/// The dry run of [`import_with_arguments`].
+/// The dry run of [`import`].
 #[warren_env::boxed]
-pub async fn forecast(broker: &Broker, actor: &Actor, document: &Document) -> Result<Forecast> {
+pub async fn plan(
+    broker: &Broker,
+    actor: &Actor,
+    (document, hash): (Document, Option<String>),
+    options: ImportOptions,
+) -> Result<ImportReport> {
     actor.require_administrator()?;
-    let forecast = broker.forecast_import(actor, document, Mode::DryRun).await.map_err(refused)?;
-    Ok(Forecast {
-        affected: forecast.affected.iter().filter_map(Outcome::of_policies).collect(),
-        updated: forecast.plans.into_iter().map(|plan| Outcome::new(plan, Mode::DryRun)).collect(),
+    let (document, unchanged) = select(broker, document, hash.as_deref(), options);
+    let planned = broker.plan_import(actor, &document, options).by(actor.name()).await;
+    let ImportPlan { plan, rehearsed } = planned.map_err(|error| failed(&error, options))?;
+
+    let report = warren_env::blocking::in_place(|| Report::new(&plan, options.is_forced, &command(options)));
+    Ok(ImportReport {
+        unchanged,
+        written: rehearsed.written,
+        notices: rehearsed.notices,
+        updated_queues: plan.arguments.into_iter().map(|plan| Outcome::new(plan, Mode::DryRun)).collect(),
+        report: Report { skipped: rehearsed.skipped, ..report },
     })
 }
 
-fn is_unchanged(broker: &Broker, hash: Option<&str>) -> bool {
+/// The part of a document that is to be imported, and whether `hash` is that of the last import.
+fn select(broker: &Broker, document: Document, hash: Option<&str>, options: ImportOptions) -> (Document, bool) {
     let last = || GlobalParameter::get(&broker.metadata().tree(), IMPORTED_HASH).ok().flatten();
-    hash.is_some_and(|hash| last().is_some_and(|last| last.value == hash))
-}
-
-fn refused(error: ForecastError) -> Error {
-    match error {
-        ForecastError::Arguments(_) => Error::new(Code::Invalid, error.to_string()),
-        ForecastError::Refused(error) => error.into(),
-        ForecastError::Import(error) => failed(&error),
+    match hash.is_some_and(|hash| last().is_some_and(|last| last.value == hash)) {
+        false => (document, false),
+        true if options.updates_arguments => (queue_arguments::existing_queues(document, broker.metadata()), true),
+        true => (Document::default(), true),
     }
 }
 
-fn failed(error: &ImportError) -> Error {
+fn command(options: ImportOptions) -> String {
+    format!("{COMMAND}{}", if options.updates_arguments { " --update-arguments" } else { "" })
+}
+
+fn failed(error: &ImportError, options: ImportOptions) -> Error {
     let message = format!("{IMPORT_FAILED}{error}");
-    match error.kind {
+    match &error.kind {
+        ImportFailure::Refused(refusal) => Error::refused(refusal, &command(options)),
         ImportFailure::Rejected => Error::because(Cause::ImportRejected, message),
         ImportFailure::Revoked => Error::new(Code::AccessRefused, message),
         ImportFailure::NoQuorum => Error::because(Cause::NoQuorum, message),
@@ -151,34 +174,24 @@ fn failed(error: &ImportError) -> Error {
     }
 }
 
-/// Imports a document and stores its hash. Also returns the changes of arguments.
+/// Imports a document, and reports how far that is.
 async fn run(
     broker: &Arc<Broker>,
     actor: &Actor,
-    (document, hash): (Document, Option<String>),
-    costs: Costs,
+    document: Document,
+    options: ImportOptions,
     progress: &Progress,
-) -> Result<(ImportSummary, Vec<Plan>)> {
+) -> Result<Imported> {
     let count = Count::default();
-    let importing = broker.import_definitions_as(actor, document, &count, costs).by(actor.name());
+    let importing = broker.import_definitions(actor, document, options, &count).by(actor.name());
     tokio::pin!(importing);
-    let imported = loop {
+    loop {
         match tokio::time::timeout(INTERVAL, &mut importing).await {
-            Ok(imported) => break imported,
+            Ok(imported) => return imported.map_err(|error| failed(&error, options)),
             Err(_) => {
                 let (done, total) = count.get();
                 progress.report(done, total);
             }
         }
-    };
-    let imported = imported.map_err(|error| failed(&error))?;
-    if let Some(hash) = hash {
-        broker.metadata().write(GlobalParameter::set(IMPORTED_HASH, hash.into())).await?;
     }
-    for notice in &imported.notices {
-        tracing::warn!("importing definitions: {notice}");
-    }
-    crate::policy_effect::all(broker).iter().for_each(crate::policy_effect::Ineffective::log);
-    tracing::info!(%actor, objects = imported.objects, "definitions were imported");
-    Ok((ImportSummary { unchanged: false, objects: imported.objects, notices: imported.notices }, imported.updated))
 }

@@ -4,6 +4,7 @@ pub mod access;
 pub mod definitions;
 pub mod metadata_tree;
 pub mod migration;
+pub mod plans;
 pub mod policies;
 pub mod policy_changes;
 pub mod policy_effect;

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use warren_broker::Broker;
+use warren_broker::definitions::boot::{APPLIED, SKIPPED};
 use warren_broker::definitions::export::IMPORTED_HASH;
 use warren_broker::operations::policy::OPERATOR_POLICY;
 use warren_broker::policy::Kind;
@@ -92,10 +93,10 @@ pub fn parameters(broker: &Broker, vhost: &str) -> Result<Vec<ParameterInfo>> {
     Ok(parameters)
 }
 
-/// The parameters of the cluster, except the hash of imported definitions.
+/// The parameters of the cluster, except the records of imported definitions.
 pub fn global_parameters(broker: &Broker) -> Result<Vec<GlobalParameterInfo>> {
     let all = GlobalParameter::list(&broker.metadata().tree())?;
-    let visible = all.into_iter().filter(|(name, _)| name != IMPORTED_HASH);
+    let visible = all.into_iter().filter(|(name, _)| ![IMPORTED_HASH, APPLIED, SKIPPED].contains(&name.as_str()));
     Ok(visible
         .map(|(name, stored)| GlobalParameterInfo {
             name,

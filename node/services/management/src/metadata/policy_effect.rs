@@ -17,8 +17,11 @@ const MAX_MATCHES: usize = 200_000;
 fn takes(target: Target, apply_to: &ApplyTo, definition: Definition) -> bool {
     let policies =
         Policies::default().with_draft(Policy { apply_to: apply_to.clone(), definition, ..Policy::default() });
-    let applied = target.queue_kind().map_or_else(|| policies.of_exchange("x"), |kind| policies.of_queue("q", kind));
-    applied.policy.is_some()
+    let matching = match target.queue_kind() {
+        Some(kind) => policies.matching_queue("q", kind),
+        None => policies.matching_exchange("x"),
+    };
+    !matching.is_empty()
 }
 
 /// Whether `key` has an effect on this type of target, given that the policy applies. A key without a row may have been
@@ -114,8 +117,53 @@ fn judge(view: &View, kind: Kind, policy: &Policy, budget: &mut usize) -> Option
         }
     }
 
-    let reason = reason(policy, &targets).or_else(|| missing_prerequisite(view, kind, policy, budget))?;
+    // `reason` would say of a policy that gives only its route that it applies to no queue.
+    let has_route = policy.definition.contains_key("dead-letter-exchange");
+    let left_out = if kind == Kind::Policy { left_out(view, policy, &targets, budget) } else { None };
+    let reason =
+        if has_route { left_out.or_else(|| reason(policy, &targets)) } else { reason(policy, &targets).or(left_out) };
+    let reason = reason.or_else(|| missing_prerequisite(view, kind, policy, budget))?;
     Some(Ineffective { vhost: policy.vhost.to_string(), kind, name: policy.name.to_string(), reason })
+}
+
+/// Names the keys that queues go without because their type supports neither this policy nor another that matches. A
+/// policy all of whose keys are for another type costs them nothing.
+fn left_out(view: &View, policy: &Policy, targets: &[Target], budget: &mut usize) -> Option<String> {
+    let Policy { apply_to, definition, .. } = policy;
+    let vhost = view.vhost(&policy.vhost)?;
+    let is_supported = |target: Target, key: &str, value: &serde_json::Value| {
+        takes(target, apply_to, Definition::from_iter([(key.to_owned(), value.clone())]))
+    };
+
+    let mut reasons = Vec::new();
+    for &target in targets.iter().filter(|target| matches!(target, Classic | Quorum)) {
+        let is_meant = definition.iter().any(|(key, value)| acts_on(target, key) && is_supported(target, key, value));
+        if !is_meant || takes(target, apply_to, definition.clone()) {
+            continue;
+        }
+        let Some(left) = budget.checked_sub(vhost.queue_count()) else { break };
+        *budget = left;
+
+        let mut queues = vhost.queues().filter(|queue| Some(queue.kind) == target.queue_kind());
+        let policies = vhost.policies();
+        let found = warren_env::blocking::in_place(|| {
+            queues.find(|queue| {
+                policies.unsupported_by_queue(&queue.name, queue.kind).is_some_and(|of| of.name == policy.name)
+            })
+        });
+        let Some(queue) = found else { continue };
+
+        let applied = policies.of_queue(&queue.name, queue.kind);
+        let lacking = keys(definition, |key, _| applied.definition().is_none_or(|route| !route.contains_key(key)));
+        let unsupported = keys(definition, |key, value| !is_supported(target, key, value));
+        let outcome =
+            if applied.policy.is_some() { "gives only its dead-letter route to" } else { "does not apply to" };
+        reasons.push(format!(
+            "{outcome} {}, which do not support {unsupported}: they go without {lacking}",
+            target.plural()
+        ));
+    }
+    (!reasons.is_empty()).then(|| reasons.join("; "))
 }
 
 /// A value that works only together with other settings.

@@ -77,8 +77,9 @@ pub fn matches(broker: &Broker, kind: Kind, draft: &Policy) -> Result<Vec<Match>
             continue;
         }
         let other = |policies: &Policies| winner(policies).filter(|name| **name != *draft.name);
+        let gives_only_route = queue_kind.is_some_and(|kind| alone.unsupported_by_queue(name, kind).is_some());
         let (outcome, other_policy) = match other(&after) {
-            _ if winner(&alone).is_none() => (PolicyEffect::Unsupported, None),
+            _ if winner(&alone).is_none() || gives_only_route => (PolicyEffect::Unsupported, None),
             Some(first) => (PolicyEffect::Outranked, Some(first)),
             None => (PolicyEffect::Applies, other(vhost.policies())),
         };

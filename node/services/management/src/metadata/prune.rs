@@ -35,7 +35,7 @@ pub async fn queue(broker: &Broker, actor: &Actor, vhost: &str, name: &str, time
             actor,
             vhost,
             name,
-            DeleteConditions { if_empty: true, counts_all: true, if_unused: true },
+            DeleteConditions { if_empty: true, needs_all_replicas: true, if_unused: true },
             timeout,
         )
         .await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use warren_broker::Broker;
+use warren_broker::changes::{DeletedQueue, Plan, Tense};
 use warren_broker::events::{Attributed, UNKNOWN_USER};
 use warren_broker::forget::{ForgetError, NodeRemoval};
 use warren_broker::replicas::MemberError;
@@ -16,7 +17,7 @@ use crate::health::divergence_refusal;
 use crate::peer_commands::{FORGET_NODE, LOCAL_SEES, LOCAL_VOTE};
 use crate::progress::{CONCURRENT_QUEUES, concurrently};
 use crate::wire::Request;
-use crate::{Actor, Code, Error, Progress, Result, peers};
+use crate::{Actor, Code, Error, Progress, Result, peers, plans};
 
 /// The flag that stands for [`LastReplica::Delete`] in the admin protocol.
 pub const RESETS: &str = "resets";
@@ -36,12 +37,12 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Held during a removal. Removals run on the metadata leader, so there is one at a time in the cluster.
 static REMOVING: Mutex<()> = Mutex::const_new(());
 
-/// What happens to a quorum queue whose only replica is on the node.
+/// What happens to the durable queues of which the node has the only copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LastReplica {
     /// The removal fails.
     Refuse,
-    /// The queue is deleted: the node is being reset.
+    /// They are deleted: the removal is forced, or the node is being reset.
     Delete,
 }
 
@@ -73,37 +74,49 @@ pub async fn forget(
     if !held.is_empty() && (catch_up(broker).await || result.is_err()) {
         held.retain(|queue| !broker.metadata().has_queue(queue.group));
     }
-    Ok(Forgotten { warnings: name_deleted(held.iter().map(|queue| &queue.record), "was"), result })
+    Ok(Forgotten { warnings: name_deleted(&deletion_of(held.iter().map(|queue| &queue.record)), Tense::Past), result })
 }
 
-/// Warns of what [`forget`] would delete, and of why it would be refused now.
+/// The dry run of [`forget`].
 #[warren_env::boxed]
-pub async fn plan(broker: &Broker, actor: &Actor, name: &str) -> Result<Vec<String>> {
+pub async fn plan(broker: &Broker, actor: &Actor, name: &str, last: LastReplica) -> Result<Forgotten> {
     check_request(broker, actor, name)?;
-    let (replicated, deleted): (Vec<_>, Vec<_>) =
-        only_on(broker, name).await.into_iter().partition(|queue| queue.is_replicated());
-    let mut warnings = name_deleted(deleted.iter().map(|queue| &queue.record), "would be");
+    // Without a leader the check would only time out, although the removed node's own vote may complete a majority.
+    let lacks_vote = !broker.metadata().reaches_leader() && broker.node_removal().needs_vote_of(NodeId::of_name(name));
+    let checked = if lacks_vote { check_not_diverged(broker) } else { checked_leader(broker, name).await.map(drop) };
 
-    let refusal = |reason: String| format!("it would be refused now: {reason}");
-    let blocking = replicated.iter().take(NAMED).map(|queue| format!("{}: {}", describe(queue), MemberError::LastNode));
-    warnings.extend(blocking.map(refusal));
-    // Skip the check without a metadata leader, since it would only time out. The removal may still succeed, because
-    // the removed node's own vote may complete a majority.
-    if !broker.metadata().reaches_leader() {
-        warnings.push("the metadata has no leader, so this node may not know all queues".to_owned());
-    } else if let Err(error) = broker.node_removal().check_forgettable(name).await {
-        warnings.push(refusal(error.to_string()));
+    let plan = plan_of(broker, name);
+    let mut warnings = name_deleted(&plan, Tense::Conditional);
+    if lacks_vote {
+        warnings.push(format!("the metadata has no leader, so the removal needs {name} to run with its app stopped"));
     }
-    warnings.extend(check_not_diverged(broker).err().map(|error| refusal(error.message)));
-    Ok(warnings)
+    Ok(Forgotten { warnings, result: checked.and_then(|()| check_plan(&plan, name, last)) })
 }
 
-/// A warning for each durable queue that is deleted with a node's data. The `verb` is `was` or `would be`.
-pub fn name_deleted<'a>(queues: impl Iterator<Item = &'a Queue>, verb: &str) -> Vec<String> {
-    // An exclusive queue ends with its connection anyway.
-    let durable = queues.filter(|queue| queue.durable && queue.exclusive_owner.is_none());
-    let mut warnings: Vec<String> =
-        durable.map(|queue| format!("durable {} {verb} deleted with its messages", describe(queue))).collect();
+fn plan_of(broker: &Broker, name: &str) -> Plan {
+    deletion_of(broker.node_removal().durable_queues_only_on(NodeId::of_name(name)).iter().map(|queue| &queue.record))
+}
+
+fn check_plan(plan: &Plan, name: &str, last: LastReplica) -> Result<()> {
+    plans::check(plan, last == LastReplica::Delete, &format!("warren ctl forget_cluster_node {name}"))
+}
+
+/// Whether the queue is meant to outlast its node's process. An exclusive queue ends with its connection anyway.
+pub fn is_lasting(queue: &Queue) -> bool {
+    queue.durable && queue.exclusive_owner.is_none()
+}
+
+/// The plan that deletes a stopped node's queues, which cannot be asked for their messages.
+pub fn deletion_of<'a>(queues: impl Iterator<Item = &'a Queue>) -> Plan {
+    let lasting = queues.filter(|queue| is_lasting(queue));
+    let mut deleted: Vec<_> = lasting.map(|queue| DeletedQueue { queue: queue.clone(), messages: None }).collect();
+    deleted.sort_by(|a, b| (&a.queue.vhost, &a.queue.name).cmp(&(&b.queue.vhost, &b.queue.name)));
+    Plan { deleted, ..Plan::default() }
+}
+
+/// A warning for each durable queue that is deleted with a node's data.
+pub fn name_deleted(plan: &Plan, tense: Tense) -> Vec<String> {
+    let mut warnings: Vec<String> = plan.deleted.iter().map(|queue| queue.describe(tense)).collect();
     warnings.sort();
 
     if warnings.len() > MAX_DELETED {
@@ -195,7 +208,10 @@ async fn remove_on_leader(
     timeout: Duration,
     progress: &Progress,
 ) -> Result<()> {
-    match checked_leader(broker, name).await? {
+    // The check of the leader makes this node's metadata current, so the plan has all of the node's queues.
+    let leader = checked_leader(broker, name).await?;
+    check_plan(&plan_of(broker, name), name, last)?;
+    match leader {
         leader if leader == broker.me() => remove(broker, name, last, progress).await,
         leader => peers::forward(broker, leader, FORGET_NODE, &(name.to_owned(), last), timeout, progress).await,
     }

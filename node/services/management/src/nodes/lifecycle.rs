@@ -8,7 +8,8 @@ use std::time::Duration;
 use serde::Serialize;
 use warren_broker::membership::contacts::{configured_first, contacts};
 use warren_broker::membership::formation::Peer;
-use warren_broker::membership::join::{Joined, join};
+use warren_broker::membership::identity_file::NodeIdentity;
+use warren_broker::membership::join::{self, Joined};
 use warren_broker::membership::reset_or_join::PendingResetOrJoin;
 use warren_raft::transport::{CallError, CallTarget};
 
@@ -86,18 +87,30 @@ pub async fn join_cluster(
     actor.require_administrator()?;
     let transport = process.transport()?;
     let peers = known_peers(process);
-    let mut identity = process.identity().clone();
-    if let Ok(broker) = process.broker() {
-        identity.cluster = Some(broker.cluster().clone());
-    }
     let flags = process.blank_flags().inventory().as_reset();
-    match join(&identity, &peers, &flags, &process.own(), member, timeout, &transport).await? {
+    match join::join(&identity(process), &peers, &flags, &process.own(), member, timeout, &transport).await? {
         Joined::Already => Ok(None),
         Joined::Now(next) => {
             tracing::info!(%actor, member = member.name, "joining cluster");
             restart_as(process, &next).map(Some)
         }
     }
+}
+
+/// Whether [`join_cluster`] would discard this node's data. Fails where its checks would, and changes nothing.
+#[warren_env::boxed]
+pub async fn would_join(process: &dyn Process, member: &Peer) -> Result<bool> {
+    let transport = process.transport()?;
+    Ok(join::check(&identity(process), &known_peers(process), &process.own(), member, &transport).await?.is_some())
+}
+
+/// The node's identity, with the cluster that it may have formed since it read that.
+fn identity(process: &dyn Process) -> NodeIdentity {
+    let mut identity = process.identity().clone();
+    if let Ok(broker) = process.broker() {
+        identity.cluster = Some(broker.cluster().clone());
+    }
+    identity
 }
 
 /// The other nodes of the cluster: from the metadata, else as last saved, else the initial members.

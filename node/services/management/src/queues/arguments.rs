@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use warren_broker::changes::{Change, Impact, Tense};
+use warren_broker::changes::{Impact, Tense};
 use warren_broker::operations::admin::arguments::{ArgumentChange, Override, Plan};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::table::FieldTable;
@@ -24,6 +24,9 @@ pub struct Outcome {
     pub impact: Impact,
     /// Whether the change is refused unless it is forced.
     pub needs_force: bool,
+    /// Why a dry run's change would be refused without `--force`, and with it.
+    #[serde(skip)]
+    refusals: [Option<crate::Error>; 2],
     /// The same for people, line by line.
     pub summary: Vec<String>,
 }
@@ -57,28 +60,23 @@ impl Outcome {
             summary.push("Declares with the previous arguments still succeed.".to_owned());
         }
 
+        let refusals = [Mode::Safe, Mode::Force].map(|mode| Some(plan.check(mode).err()?.of(&plan.queue).into()));
         let Plan { queue, changes, .. } = plan;
         let needs_force = risk.is_some();
-        Outcome { vhost: queue.vhost.to_string(), name: queue.name.to_string(), changes, impact, needs_force, summary }
-    }
-
-    /// What the policies of an import would do to a queue whose arguments stay. `None` if that needs no warning.
-    pub(crate) fn of_policies(change: &Change) -> Option<Self> {
-        let impact = Impact::new(change, Tense::Conditional);
-        let warning = impact.warning.clone()?;
-        let settings = impact.changes.iter().map(|setting| format!("{setting} (by policy)"));
-        let summary = settings.chain(impact.notice.clone()).chain([warning]).collect();
-
-        let queue = &change.queue;
-        let changes = Vec::new();
-        Some(Outcome {
+        Outcome {
             vhost: queue.vhost.to_string(),
             name: queue.name.to_string(),
             changes,
             impact,
-            needs_force: false,
+            needs_force,
+            refusals,
             summary,
-        })
+        }
+    }
+
+    /// The error with which the change of a dry run would be refused.
+    pub fn refusal(&self, is_forced: bool) -> Option<crate::Error> {
+        self.refusals[usize::from(is_forced)].clone()
     }
 }
 

@@ -21,41 +21,19 @@ use warren_proto::table::{FieldTable, FieldValue};
 
 use super::AdminError;
 use crate::access::{Permission, Resource};
-use crate::changes::Purpose;
 use crate::operations::Actor;
 use crate::operations::arguments::{self, Named};
 use crate::operations::rules::ATTEMPTS;
 use crate::{Broker, BrokerError};
 
+pub use crate::changes::Mode;
 pub(crate) use plan::MAX_FORMER_SETS;
 pub use plan::{ArgumentChange, Override, Plan, Refusal};
 use plan::{check_state, table};
 pub use warren_cluster::policy::Risk;
 
 /// How long an operation waits for current metadata. It outlasts an election.
-pub(crate) const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How far a change of arguments may go.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
-    /// Checks the change like [`Mode::Force`], and stores nothing.
-    DryRun,
-    /// Refuses a change that has a [`Risk`].
-    Safe,
-    /// Refuses such a change only if a policy protects the queue.
-    Force,
-}
-
-impl Mode {
-    /// The mode that the options of a command or a request select.
-    pub fn of(is_dry_run: bool, is_forced: bool) -> Self {
-        match (is_dry_run, is_forced) {
-            (true, _) => Mode::DryRun,
-            (false, true) => Mode::Force,
-            (false, false) => Mode::Safe,
-        }
-    }
-}
+const FENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Refusal {
     /// The error that names the queue.
@@ -79,7 +57,7 @@ impl Broker {
             self.prepare_change(actor, &[queue]).await?;
             let mut plan = self.plan_arguments(queue, patch, None)?;
             self.authorise_plan(actor, &plan).await?;
-            self.assess(vec![&mut plan.effect], &self.metadata.projections().load(), Purpose::Decision).await;
+            self.assess(vec![&mut plan.effect], &self.metadata.projections().load()).await;
             plan.check(mode).map_err(|refusal| refusal.of(&plan.queue))?;
             if mode == Mode::DryRun {
                 return Ok(plan);

@@ -124,7 +124,7 @@ impl Plan {
     }
 
     /// Refuses a change whose risk `mode` does not allow, or whose queue is protected before or after it.
-    pub(crate) fn check(&self, mode: Mode) -> Result<(), Refusal> {
+    pub fn check(&self, mode: Mode) -> Result<(), Refusal> {
         match (self.risk(), protector(&self.effect.before).or_else(|| protector(&self.effect.after))) {
             (Some(risk), Some(policy)) => Err(Refusal::Protected { risk, policy }),
             (Some(risk), None) if mode == Mode::Safe => Err(Refusal::NeedsForce(risk)),
@@ -225,7 +225,8 @@ mod tests {
         ] {
             let backlog = Some(Backlog { messages: 10, bytes: 10, ..Backlog::default() });
             let mut plan = plan(&stored, patch.clone()).unwrap();
-            let [old, new] = [&plan.effect.old, &plan.effect.new].map(|settings| (settings, DeadLetterRoute::Nowhere));
+            let [old, new] =
+                [&*plan.effect.old, &*plan.effect.new].map(|settings| (settings, DeadLetterRoute::Nowhere));
             plan.effect.cost = Cost::of_change(old, new, backlog);
             assert_eq!(plan.risk(), risk, "{patch}");
         }

@@ -18,6 +18,8 @@ export class ApiError extends Error {
   constructor(status, { error, reason }) {
     super(textOrJson(reason ?? error ?? `The node replied with status ${status}.`));
     this.status = status;
+    /** The plan of a change loses messages or skips objects, and `?force=true` would accept that. */
+    this.needsForce = error === "needs_force";
     // The API uses 401 for missing permissions too, and marks those by this spelling.
     this.needsLogin = status === 401 && error !== "not_authorised";
   }

@@ -45,6 +45,28 @@ impl Rules<'_> {
         self.add(Problem::ListInBinding, &[], &[], reason, remedy, command);
     }
 
+    pub(super) fn skipped_definitions(&mut self) {
+        let skipped = &self.health.skipped_definitions;
+        if skipped.is_empty() {
+            return;
+        }
+
+        // The reasons name users and objects of any virtual host. No virtual host has an empty name, so only a reader
+        // who sees all of them passes this test.
+        let details = if (self.is_visible)("") {
+            let named = skipped.iter().take(MAX_NAMED).map(|one| one.reason.trim_end_matches('.').to_owned());
+            let more = (skipped.len() > MAX_NAMED).then(|| "and more, which the node's log names".to_owned());
+            format!(": {}", named.chain(more).collect::<Vec<_>>().join("; "))
+        } else {
+            String::new()
+        };
+        let reason = format!("A boot has skipped objects of its definitions{details}.");
+        let remedy =
+            "Correct the file and restart a node, or import the file with --force. This shows what that would do:";
+        let command = "warren ctl import_definitions FILE --dry-run".to_owned();
+        self.add(Problem::SkippedDefinitions, &[], &[], reason, remedy, command);
+    }
+
     pub(super) fn policies(&mut self) {
         let Rules { health, is_visible, .. } = *self;
         for policy in health.policies.iter().filter(|policy| is_visible(&policy.vhost)).take(MAX_NAMED) {

@@ -54,6 +54,7 @@ impl Health {
         rules.found.extend(self.backups.iter().flat_map(|backups| backups.findings(is_visible)));
         rules.bindings();
         rules.policies();
+        rules.skipped_definitions();
         rules.found.extend(self.commit_findings(is_visible));
 
         rules.found.sort_by_key(|finding| finding.problem);
@@ -107,6 +108,6 @@ fn status_command(group: &GroupName) -> String {
 }
 
 /// Quotes a name for a shell. Clients choose the names, and operators paste the command into a shell.
-pub(super) fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }

@@ -45,6 +45,7 @@ const RESTORE_FLAGS = Object.entries({
   drill: "Leave out shovels and upstreams that connect to other brokers",
   restart_ttl: "Give each message its whole time to live again",
   allow_overflow: "Let queues drop or reject what exceeds their length limit",
+  force: "Set the backup's policies even if they drop waiting messages",
 });
 
 /** @param {string} name */

@@ -4,6 +4,7 @@ import { download, path, request } from "../api.js";
 import { openForm } from "../components/dialog.js";
 import { note } from "../components/display.js";
 import { input, select } from "../components/fields.js";
+import { LossGuard } from "../components/force.js";
 import { invalidateSession, session } from "../session.js";
 
 const scopeField = () => select("vhost", "Virtual host", [["", "The whole cluster"], ...session.vhosts], "");
@@ -24,7 +25,8 @@ export function exportDefinitions() {
 }
 
 export function importDefinitions() {
-  const hint = "Users, permissions, policies and parameters of the same name are overwritten. Nothing is deleted.";
+  const hint = "Users, permissions, policies and parameters of the same name are overwritten.";
+  const guard = new LossGuard();
   openForm({
     title: "Import definitions",
     verb: "Import",
@@ -32,7 +34,10 @@ export function importDefinitions() {
     submit: async ({ vhost }, form) => {
       const body = new FormData(form);
       body.delete("vhost");
-      await request(definitionsPath(vhost), { method: "POST", body }).finally(invalidateSession);
+      const draft = JSON.stringify([vhost, await /** @type {File} */ (body.get("file")).text()]);
+      return guard.submit(draft, "Nothing was imported. Import again to go ahead.", (query) =>
+        request(definitionsPath(vhost) + query, { method: "POST", body }).finally(invalidateSession),
+      );
     },
   });
 }

@@ -5,6 +5,7 @@ import { actionsColumn, numberColumn, pairsColumn, textColumn, VHOST } from "../
 import { openForm } from "../components/dialog.js";
 import { button, card, code, heading, when } from "../components/display.js";
 import { formValues, inline, input, nameField, select, vhostField } from "../components/fields.js";
+import { LossGuard } from "../components/force.js";
 import { TableEditor } from "../components/table-editor.js";
 import { table } from "../components/table.js";
 import { hasRole } from "../session.js";
@@ -62,6 +63,7 @@ const edit = (kind, policy) => {
   const changes = new PolicyPreview("Changes", "What would change appears here once the form is complete.");
   /** The draft whose losses the user has been warned of. */
   let warnedOf = "";
+  const guard = new LossGuard();
   const target = policy?.["apply-to"] ?? kind.targets[0];
   const form = openForm({
     title: `${policy ? "Edit" : "Add"} ${kind.noun}`,
@@ -86,8 +88,9 @@ const edit = (kind, policy) => {
       const body = policyBody(values, editor.value());
       const draft = JSON.stringify([resource, body]);
       // Request the preview again, because the user may press Enter before the first one has arrived.
-      const warning = draft !== warnedOf && (await warningOf(loadChanges(resource, body), NOT_SAVED));
-      if (!warning) return (policy ? put : create)(resource, body);
+      const accept = () => guard.accept(draft);
+      const warning = draft !== warnedOf && (await warningOf(loadChanges(resource, body), NOT_SAVED, accept));
+      if (!warning) return guard.submit(draft, NOT_SAVED, (query) => (policy ? put : create)(resource + query, body));
       warnedOf = draft;
       return warning;
     },
@@ -116,6 +119,7 @@ const confirmDeletion = (kind, { vhost, name }) => {
   const resource = path`${kind.collection}/${vhost}/${name}`;
   const changes = new PolicyPreview("Changes", "");
   let isWarned = false;
+  const guard = new LossGuard();
   openForm({
     title: `Delete ${name}`,
     verb: "Delete",
@@ -123,8 +127,8 @@ const confirmDeletion = (kind, { vhost, name }) => {
     fields: () => [html`<p>The next matching policy, if any, applies at once.</p>`, changes.element],
     submit: async () => {
       // Request the preview again, because the user may press Enter before the first one has arrived.
-      const warning = !isWarned && (await warningOf(loadDeletion(resource), NOT_DELETED));
-      if (!warning) return remove(resource);
+      const warning = !isWarned && (await warningOf(loadDeletion(resource), NOT_DELETED, () => guard.accept(resource)));
+      if (!warning) return guard.submit(resource, NOT_DELETED, (query) => remove(resource + query));
       isWarned = true;
       return warning;
     },

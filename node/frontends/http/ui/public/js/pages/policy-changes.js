@@ -65,9 +65,19 @@ const failureWarning = (error, advice) => {
   return notice("bad", `Could not check whether this change drops messages: ${errorText(error)}\n${advice}`);
 };
 
-/** Asks for a second click if messages are at risk or the preview failed, and is null otherwise. @type {(preview: Promise<Api.QueueChanges>, advice: string) => Promise<View>} */
-export const warningOf = (preview, advice) =>
+/**
+ * Asks for a second click if messages are at risk or the preview failed, and is null otherwise.
+ * @param {Promise<Api.QueueChanges>} preview
+ * @param {string} advice
+ * @param {() => void} onLoss Called if the warning names a loss.
+ * @returns {Promise<View>}
+ */
+export const warningOf = (preview, advice, onLoss) =>
   preview.then(
-    (page) => lossWarning(page, advice),
+    (page) => {
+      const warning = lossWarning(page, advice);
+      if (warning) onLoss();
+      return warning;
+    },
     (error) => failureWarning(error, advice),
   );

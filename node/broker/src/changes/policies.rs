@@ -1,0 +1,146 @@
+//! Plans and applies the setting or clearing of one policy.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use warren_cluster::metadata::WriteError;
+use warren_cluster::policy::Kind;
+use warren_env::time::Instant;
+use warren_metastore::projections::{Policies, VhostView, View};
+
+use super::{Change, Mode, Plan, Tense, links};
+use crate::Broker;
+use crate::operations::Actor;
+use crate::operations::policy::{PolicySpec, SetError};
+
+/// Time for matching a pattern against all queues of a virtual host.
+const MATCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What an operator does to a policy or an operator policy.
+#[derive(Debug, Clone)]
+pub enum PolicyEdit {
+    /// Creates or replaces it.
+    Set(PolicySpec),
+    /// Removes it.
+    Clear {
+        /// Its virtual host.
+        vhost: String,
+        /// Its name.
+        name: String,
+    },
+}
+
+impl PolicyEdit {
+    /// The policy's virtual host.
+    pub fn vhost(&self) -> &str {
+        match self {
+            PolicyEdit::Set(PolicySpec { vhost, .. }) | PolicyEdit::Clear { vhost, .. } => vhost,
+        }
+    }
+}
+
+/// Lets this node change the policies of a virtual host one at a time. Two changes that are each harmless can drop
+/// messages together, and tools such as Terraform send theirs at once.
+#[derive(Default)]
+pub(crate) struct PolicyLocks(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
+
+impl PolicyLocks {
+    pub(crate) async fn lock(&self, vhost: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.0.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(vhost).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(vhost.to_owned(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+}
+
+impl Broker {
+    /// Plans the edit, and makes it unless `mode` refuses the plan.
+    #[warren_env::boxed]
+    pub async fn change_policy(
+        &self,
+        actor: &Actor,
+        kind: Kind,
+        edit: PolicyEdit,
+        mode: Mode,
+    ) -> Result<Plan, SetError> {
+        let since = tokio::time::Instant::now();
+        let parameters = self.parameters();
+        parameters.authorise_policy(actor, kind, edit.vhost()).await?;
+        if let PolicyEdit::Set(spec) = &edit {
+            spec.clone().validate(kind)?;
+        }
+        if self.metadata.is_standby_vhost(edit.vhost()) {
+            return Err(WriteError::Standby.into());
+        }
+
+        let _lock = match mode {
+            Mode::DryRun => None,
+            Mode::Safe | Mode::Force => {
+                Some(self.metadata.within_timeout(since, self.policy_locks.lock(edit.vhost())).await?)
+            }
+        };
+        self.await_current_metadata(since).await?;
+        let plan = self.plan_policy(kind, &edit).await?;
+        plan.check(mode)?;
+
+        match edit {
+            _ if mode == Mode::DryRun => return Ok(plan),
+            PolicyEdit::Set(spec) => parameters.store_policy(actor, kind, spec).await?,
+            PolicyEdit::Clear { vhost, name } => parameters.remove_policy(actor, kind, &vhost, &name).await?,
+        }
+        for loss in plan.losses(Tense::Past) {
+            tracing::warn!(%actor, loss, "forced change of a policy");
+        }
+        Ok(plan)
+    }
+
+    async fn plan_policy(&self, kind: Kind, edit: &PolicyEdit) -> Result<Plan, SetError> {
+        let name = edit.vhost();
+        let view = self.metadata.projections().load();
+        let vhost = view.vhost(name).ok_or_else(|| SetError::NoSuchVhost(name.to_owned()))?;
+        let before = vhost.policies();
+        let after = match edit {
+            PolicyEdit::Set(spec) => {
+                let (draft, _) = self.parameters().draft_policy(kind, spec.clone())?;
+                if kind == Kind::Policy { before.with_draft(draft) } else { before.with_operator_draft(draft) }
+            }
+            PolicyEdit::Clear { name: policy, .. } => {
+                self.parameters().check_policy_exists(kind, name, policy)?;
+                if kind == Kind::Policy { before.without(policy) } else { before.without_operator(policy) }
+            }
+        };
+
+        let deadline = Instant::now() + MATCH_TIMEOUT;
+        let is_in_time = || Instant::now() <= deadline;
+        let mut plan = warren_env::blocking::in_place(|| Plan::of_policies(&view, name, vhost, &after, is_in_time));
+        if !is_in_time() {
+            return Err(SetError::Invalid(vec!["pattern takes too long to match".to_owned()]));
+        }
+        self.assess(plan.queues.iter_mut().collect(), &view).await;
+        Ok(plan)
+    }
+}
+
+impl Plan {
+    /// What the policies `after` do to the queues and links of a virtual host. The costs are yet to be assessed. Blocks
+    /// while it matches the policies against the names, and stops early once `is_in_time` is false.
+    pub(crate) fn of_policies(
+        view: &View,
+        name: &str,
+        vhost: &VhostView,
+        after: &Policies,
+        is_in_time: impl Fn() -> bool,
+    ) -> Self {
+        // Check every queue, and not only those that a new pattern matches, since the old pattern may match others.
+        let queues = vhost.queues().take_while(|_| is_in_time()).map(|queue| &**queue);
+        let queues = Change::of_policies(queues, vhost.policies(), after);
+        let links = if is_in_time() { links::displaced(view, name, vhost, after) } else { Vec::new() };
+        Plan { queues, links, ..Plan::default() }
+    }
+}
