@@ -27,7 +27,7 @@ pub struct Prepared {
     route: Route,
 }
 
-/// A publish whose flow has begun, and about which an authorisation backend has yet to be asked.
+/// A publish whose flow has begun, and which waits for an authorisation backend or for room in a backlog.
 pub struct Undecided(MqttAttributes);
 
 fn queue_attributes(message: &Message) -> Attributes {
@@ -55,7 +55,7 @@ pub fn check_limits(
 }
 
 impl Connection {
-    /// The payload of `publish` is a slice of `buffer`. If the publish is left undecided, ask the backend, and call
+    /// The payload of `publish` is a slice of `buffer`. If the publish is left undecided, wait, and call
     /// again with that result as `earlier`.
     #[inline]
     pub(super) fn publish(
@@ -98,6 +98,10 @@ impl Connection {
             self.delay(seconds, &mut prepared.message, &mut prepared.route)?;
         }
 
+        if !self.gate.admit(&prepared.route) {
+            return Ok(Some(Undecided(attributes)));
+        }
+
         let token = self.acks.owe(publish, None);
         let partial = publish.qos == Qos::Two && self.narrow_resend(publish, &mut prepared.route);
         if publish.retain && !partial && self.mqtt.settings.retain {
@@ -117,7 +121,7 @@ impl Connection {
         Ok(None)
     }
 
-    /// Waits for the backend, and handles the publish. Nothing may be committed in between, or a QoS 2 publish would be
+    /// Waits for the backend or for room, and handles the publish. Nothing may be committed in between, or a QoS 2 publish would be
     /// saved as received before it is routed.
     pub(super) async fn publish_undecided(
         &mut self,
@@ -128,7 +132,11 @@ impl Connection {
         self.session.flush();
         let mut undecided = Some(undecided);
         while undecided.is_some() {
-            self.await_backend().await;
+            if self.gate.awaits_room() {
+                self.await_room().await;
+            } else {
+                self.await_backend().await;
+            }
             undecided = self.publish(publish, buffer, undecided)?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use warren_broker::access::Permission;
-use warren_broker::alarms::Resource;
+use warren_broker::alarms::Work;
 use warren_broker::clock::now_ms;
 use warren_broker::feature_flags::Release;
 use warren_broker::queue_rpc::protocol::QueueRequest;
@@ -122,7 +122,7 @@ impl Connection {
     fn admit_session(&self, connect: &Connect<'_>, record: &MqttSession, is_new: bool) -> Result<Option<Write>, Fault> {
         let broker = &self.mqtt.broker;
         let stores_will = super::open::will_delay(connect) > 0;
-        if is_new && stores_will && broker.alarms().now().contains(Resource::Memory) {
+        if is_new && stores_will && broker.alarms().pressure(Work::Metadata).is_some() {
             return Err(Fault::new(Reason::QUOTA_EXCEEDED, "cannot store a delayed will during a memory alarm"));
         }
         if is_new || stores_will {

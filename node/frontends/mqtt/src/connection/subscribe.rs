@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use warren_broker::error::no_exchange;
 use warren_broker::operations::BindingSpec;
+use warren_connection::unless_departed;
 use warren_metastore::machine::Write;
 use warren_metastore::records::{Binding, DestinationKind};
 use warren_proto::egress::FrameSink;
@@ -135,7 +136,16 @@ impl Connection {
         let new = Subscription { filter: self.parse_filter(filter), options, id };
         // A session without a record is never read back from its bindings.
         let has_exact_filters = self.record.as_ref().is_none_or(|record| record.has_exact_filters);
-        let binding = self.binding(&new, new.queue().name(&self.client_id), new.arguments(has_exact_filters)).await?;
+        let (spec, binding) =
+            self.plan_binding(&new, new.queue().name(&self.client_id), new.arguments(has_exact_filters))?;
+        let asking = self.claim.asking();
+        let check = self.mqtt.broker.topology().check_binding(&self.caller, &spec);
+        // A client that has left gives up its place at the backend. Its further packets are still handled.
+        let Some(checked) = unless_departed(self.transport.hung_up(), check).await else {
+            return Ok(Reason::UNSPECIFIED_ERROR);
+        };
+        drop(asking);
+        checked?;
         self.mqtt.warn_of_literal_star(&self.client_id, filter, &new.filter.pattern);
 
         let old = self.subscriptions.get(&new.filter).map(|(old, _)| old.clone());
@@ -250,6 +260,19 @@ impl Connection {
         queue: String,
         arguments: Arc<[u8]>,
     ) -> Result<Binding, Fault> {
+        let (spec, binding) = self.plan_binding(subscription, queue, arguments)?;
+        let _asking = self.claim.asking();
+        self.mqtt.broker.topology().check_binding(&self.caller, &spec).await?;
+        Ok(binding)
+    }
+
+    /// The binding of a subscription, in the forms for checking permissions and for storing it.
+    fn plan_binding(
+        &self,
+        subscription: &Subscription,
+        queue: String,
+        arguments: Arc<[u8]>,
+    ) -> Result<(BindingSpec, Binding), Fault> {
         let broker = &self.mqtt.broker;
         let vhost = &self.caller.vhost;
         let spec = BindingSpec {
@@ -261,15 +284,14 @@ impl Connection {
         };
         let exchange =
             broker.metadata().exchange(vhost, &spec.source).ok_or_else(|| no_exchange(vhost, &spec.source))?;
-        let _asking = self.claim.asking();
-        broker.topology().check_binding(&self.caller, &spec).await?;
-        Ok(Binding {
+        let binding = Binding {
             vhost: Arc::clone(vhost),
             source: Arc::clone(&exchange.name),
             destination_kind: spec.kind,
-            destination: spec.destination.into(),
-            key: spec.key.into(),
+            destination: spec.destination.as_str().into(),
+            key: spec.key.as_slice().into(),
             arguments,
-        })
+        };
+        Ok((spec, binding))
     }
 }

@@ -1,4 +1,4 @@
-//! What a connection does while it waits for the metadata or for an authorisation backend.
+//! What a connection does while it waits for the metadata, an authorisation backend or room in a backlog.
 //!
 //! It is in the middle of a packet or a commit then, so it handles no packet that would change its state, and holds back
 //! the batch's output. It answers pings, and closes the socket of a client that has left.
@@ -63,6 +63,14 @@ impl Connection {
         let Connection { transport, read_ahead, pacing, is_greeted, publisher, .. } = self;
         let mut client = HeldClient { transport, read_ahead, pacing, gate: None, is_greeted: *is_greeted };
         client.serve_during(publisher.ask_backend(), Instant::now(), OnHangup::Keep).await;
+    }
+
+    /// Waits until the node can keep the latest publish. Acknowledgements wait behind it, since it may be their result.
+    pub(super) async fn await_room(&mut self) {
+        let Connection { transport, read_ahead, pacing, is_greeted, gate, .. } = self;
+        gate.show(Some(HoldReason::Queues));
+        let mut client = HeldClient { transport, read_ahead, pacing, gate: None, is_greeted: *is_greeted };
+        client.serve_during(gate.catch_up(), Instant::now(), OnHangup::Release).await;
     }
 
     fn split(&mut self) -> (HeldClient<'_>, &mut ClientIdGuard) {
