@@ -80,7 +80,8 @@ pub struct Member {
 pub enum Stage {
     /// These groups cannot do without the node yet.
     Waiting(Vec<String>),
-    /// The node's files have changed since the plan so that it would not boot, or the legacy tables have diverged.
+    /// The node's files have changed since the plan so that it would not boot, the legacy tables have diverged, or
+    /// the node holds the only copy of some publishes.
     Refused(String),
     /// It drains, stops or boots.
     Restarting,
@@ -264,7 +265,11 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
     if let Some(waiting) = claim_turn(state, request).await? {
         return Ok(waiting);
     }
-    if let Err(error) = check(state).await {
+    let checked = async {
+        check(state).await?;
+        warren_management::maintenance::await_backlogs(broker, "A restart would lose them").await
+    };
+    if let Err(error) = checked.await {
         broker.maintenance().withdraw_stop();
         return Ok(Stage::Refused(error.message));
     }

@@ -56,13 +56,17 @@ impl Server {
 /// Drains for a rolling restart. A signal or a command that stops the node meanwhile wins over the restart.
 pub(super) async fn drain(state: &NodeState, signals: &mut Signals) -> Transition {
     tracing::info!(binary = %app::INSTALLED.display(), "restarting with the installed binary");
-    let drained = tokio::select! {
-        drained = warren_management::maintenance::drain(state, crate::admin::OPERATOR) => drained,
-        () = signals.stop() => return Transition::Exit,
-    };
-    if let Err(error) = drained {
-        // Restart anyway, since the shutdown also closes clients and transfers leaders.
+    let draining = async {
+        let Err(error) = warren_management::maintenance::drain(state, crate::admin::OPERATOR).await else { return };
+        // Restart anyway, since the shutdown also closes clients and transfers leaders. But it would give up backlogs.
         tracing::warn!(%error, "failed to drain before the restart");
+        if let Ok(broker) = state.broker() {
+            broker.router().await_backlogs(std::time::Duration::MAX).await;
+        }
+    };
+    tokio::select! {
+        () = draining => {}
+        () = signals.stop() => return Transition::Exit,
     }
 
     // A node that was told to stop during the drain will not come back, so its peers must not wait for it.

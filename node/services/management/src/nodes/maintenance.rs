@@ -105,14 +105,14 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
 
 /// Waits until the node holds the only copy of no publish from a closed channel. If it keeps one, the error ends with
 /// `consequence`.
-async fn await_backlogs(broker: &Broker, consequence: &str) -> Result<()> {
+pub async fn await_backlogs(broker: &Broker, consequence: &str) -> Result<()> {
     let left = broker.router().await_backlogs(BACKLOG_PATIENCE).await;
     let Some((queue, obstacle)) = left.iter().find_map(|kept| Some((&kept.queue, kept.obstacle.as_ref()?))) else {
         return Ok(());
     };
     let message = format!(
-        "this node holds the only copy of publishes for queue '{}' in vhost '{}', and {obstacle}. {consequence}: drain \
-         it again once that has ended",
+        "this node holds the only copy of publishes for queue '{}' in vhost '{}', and {obstacle}. {consequence}: try \
+         again once that has ended",
         queue.name, queue.vhost
     );
     Err(Error::new(Code::Unavailable, message))
