@@ -104,6 +104,7 @@ impl Api {
     pub fn fetch(&self, report: &mut Report) -> Result<Definitions> {
         let exported = self.get("definitions")?;
         let mut definitions = document::parse(&exported, &self.url)?;
+        report.origin = document::origin(&exported);
         let has_quorum_queues =
             definitions.iter().any(|(key, body)| key.kind == Kind::Queue && body["type"] == "quorum");
         if has_quorum_queues && document::has_fair_priorities(&exported) {

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use crate::definitions::defaults::Origin;
 use crate::progress::Progress;
 
 /// Limit on the text of all warnings; further ones are counted.
 const MAX_WARNING_BYTES: usize = 16 << 20;
+/// The most names in one line. Further names are only counted.
+pub const MAX_NAMES: usize = 20;
 
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
@@ -21,7 +24,12 @@ pub struct Report {
     pub omitted_warnings: usize,
     /// Unlike warnings, they do not change the exit status.
     pub recommendations: BTreeSet<&'static str>,
+    /// The differing defaults that affect the definitions. They do not change the exit status either.
+    pub notices: Vec<String>,
     pub error: Option<String>,
+    /// Set by the code that reads the source.
+    #[serde(skip)]
+    pub origin: Origin,
     #[serde(skip)]
     warning_bytes: usize,
     #[serde(skip)]
@@ -68,9 +76,10 @@ impl Report {
         }
     }
 
-    /// The recommendations and the counts, as lines for a terminal.
+    /// The recommendations, the notices and the counts, as lines for a terminal.
     pub fn summary(&self) -> Vec<String> {
         let mut lines: Vec<_> = self.recommendations.iter().map(|text| format!("Recommended: {text}")).collect();
+        lines.extend(self.notices.iter().map(|text| format!("Notice: {text}")));
         if !self.tables.is_empty() {
             lines.push(format!("{:<26} {:>8} {:>8}  skipped", "table", "read", "written"));
             for (name, TableStats { read, written, skipped }) in &self.tables {
@@ -88,4 +97,11 @@ impl Report {
         }
         lines
     }
+}
+
+/// Lists the first names, if there are any.
+pub fn some_of(names: &[String]) -> Option<String> {
+    let more = names.len().checked_sub(MAX_NAMES).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+    let listed = names[..names.len().min(MAX_NAMES)].join(", ");
+    (!names.is_empty()).then(|| format!("{listed}{}", more.unwrap_or_default()))
 }

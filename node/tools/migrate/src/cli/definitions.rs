@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::destination::{Destination, seconds, take_cluster_id};
 use super::{Console, TargetOptions};
 use crate::Target;
-use crate::definitions::{Key, Kind, Transform, diff};
+use crate::definitions::{Key, Kind, Transform, defaults, diff};
 use crate::error::{Error, Result, Status};
 use crate::http::{Api, SourceOptions};
 use crate::progress::Progress;
@@ -43,6 +43,7 @@ impl Options {
         let source = Api::source(&self.source, self.destination.target.timeout)?;
         report.source.clone_from(&source.url);
         let definitions = self.transform.apply(source.fetch(report)?, report)?;
+        report.notices = defaults::notices(&definitions, report.origin);
         self.destination.deliver(definitions, &Placement::new(), target, console, report)
     }
 
@@ -95,6 +96,7 @@ impl Options {
         report: &mut Report,
     ) -> Result<()> {
         let mut definitions = self.transform.apply(source.fetch(report)?, report)?;
+        report.notices = defaults::notices(&definitions, report.origin);
         let cluster = take_cluster_id(&mut definitions).unwrap_or_else(|| source.url.clone());
         follower.check_clusters(cluster, self.destination.target.to.clone().unwrap_or_default())?;
         follower.poll(&definitions, target, report, &mut |change| console.print(&change))

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::destination::{self, Destination};
 use super::{Console, mapping};
+use crate::definitions::defaults::{self, Origin};
 use crate::definitions::{Definitions, Key, Transform, diff};
 use crate::error::{Error, Result};
 use crate::mnesia::{self, Directory, Tables, Unclear};
@@ -56,6 +57,7 @@ impl Options {
         let (definitions, homes) = mnesia::to_definitions(tables, report);
         let placement = self.placement(homes, report)?;
         let definitions = self.transform.apply(definitions, report)?;
+        report.notices = defaults::notices(&definitions, Origin::RabbitMq3);
         self.destination.deliver(definitions, &placement, target, console, report)
     }
 

@@ -11,10 +11,10 @@ use warren_client::{Loss, Receipt, Removed};
 use warren_metastore::records::{DropCounts, QueueMark};
 
 use super::backlog_tracking::Backlogs;
-use super::preflight::some_of;
 use super::tallies::{Carried, LinkCounts, Tallies};
 use super::{Cutover, Step};
 use crate::api::Name;
+use crate::report::some_of;
 use crate::transfer::{Moved, ask_for_mark, show};
 
 /// The messages that a link has forwarded from one source queue to its target queue.

@@ -32,7 +32,7 @@ use warren_client::{Receipt, Uri};
 
 use crate::api::{Api, Name, SHOVEL, UPSTREAM, name_of, parameter, path, text};
 use crate::cli::{Console, TargetOptions, seconds, take_cluster_id};
-use crate::definitions::{Definitions, Key, Kind, Transform};
+use crate::definitions::{Definitions, Key, Kind, Transform, defaults};
 use crate::error::{Error, Result, Status};
 use crate::http_target::HttpTarget;
 use crate::report::Report;
@@ -454,6 +454,7 @@ impl Cutover<'_, '_> {
         let vhosts = definitions.keys().filter(|key| key.kind == Kind::Vhost);
         self.state.vhosts = vhosts.map(|key| (name(key), name(&transform.rename(key.clone())))).collect();
         let mut definitions = transform.apply(definitions, report)?;
+        report.notices = defaults::notices(&definitions, report.origin);
         for (key, body) in
             definitions.extract_if(.., |key, _| matches!(text(&key.fields(), "component"), SHOVEL | UPSTREAM))
         {

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::Cutover;
-use super::preflight::some_of;
 use crate::api::{name_of, text};
 use crate::error::Result;
+use crate::report::some_of;
 use crate::transfer::show;
 
 impl Cutover<'_, '_> {

@@ -12,23 +12,15 @@ use super::checks::is_client;
 use crate::api::{Api, name_of, path, text};
 use crate::definitions::normalize::EXACT_ARGUMENTS;
 use crate::error::Result;
+use crate::report::some_of;
 use crate::transfer::{Delayed, Skip, has_exact_puts, setting, show};
 
-/// The most names in one line. Further names are only counted.
-const MAX_NAMES: usize = 20;
 const MAX_SIZE_PROPERTY: &str = "warren_max_message_size";
 
 /// A warning about the queues that a test selects, if there are any.
 fn about(queues: &[Value], selects: impl Fn(&Value) -> bool, warning: &str) -> Option<String> {
     let names: Vec<_> = queues.iter().filter(|queue| selects(queue)).map(|queue| show(&name_of(queue))).collect();
     Some(format!("{warning}: {}", some_of(&names)?))
-}
-
-/// Lists the first names, if there are any.
-pub(super) fn some_of(names: &[String]) -> Option<String> {
-    let more = names.len().checked_sub(MAX_NAMES).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
-    let listed = names[..names.len().min(MAX_NAMES)].join(", ");
-    (!names.is_empty()).then(|| format!("{listed}{}", more.unwrap_or_default()))
 }
 
 /// Describes the messages in a delayed exchange of a RabbitMQ cluster with `nodes` nodes. `None` if the exchange is
@@ -380,6 +372,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::report::MAX_NAMES;
 
     #[test]
     fn a_source_of_version_3_is_warned_of_what_is_not_yet_set() {

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::Cutover;
 use super::checks::by_name;
-use super::preflight::some_of;
 use crate::error::Result;
+use crate::report::some_of;
 use crate::transfer::{least, show};
 
 /// How long a queue should be able to keep its messages. In this time a link notices a new consumer and connects.

@@ -7,6 +7,7 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
+use super::defaults::Origin;
 use super::{Definitions, Key, Kind, normalize};
 use crate::error::{Error, Result};
 
@@ -27,15 +28,31 @@ pub fn has_older_rules(bytes: &[u8]) -> bool {
     is_from_rabbitmq(bytes, &["3.", "4.0.", "4.1.", "4.2."])
 }
 
-fn is_from_rabbitmq(bytes: &[u8], versions: &[&str]) -> bool {
-    #[derive(serde::Deserialize)]
-    struct Exporter {
-        rabbitmq_version: String,
-        product_name: Option<String>,
+/// The broker that exported a document.
+pub fn origin(bytes: &[u8]) -> Origin {
+    match serde_json::from_slice::<Exporter>(bytes) {
+        Ok(exporter) if exporter.is_warren() => Origin::Warren,
+        Ok(exporter) if exporter.rabbitmq_version.starts_with("3.") => Origin::RabbitMq3,
+        _ => Origin::RabbitMq4,
     }
-    serde_json::from_slice(bytes).is_ok_and(|Exporter { rabbitmq_version, product_name }| {
-        product_name.as_deref() != Some("Warren") && versions.iter().any(|series| rabbitmq_version.starts_with(series))
+}
+
+fn is_from_rabbitmq(bytes: &[u8], versions: &[&str]) -> bool {
+    serde_json::from_slice::<Exporter>(bytes).is_ok_and(|exporter| {
+        !exporter.is_warren() && versions.iter().any(|series| exporter.rabbitmq_version.starts_with(series))
     })
+}
+
+#[derive(serde::Deserialize)]
+struct Exporter {
+    rabbitmq_version: String,
+    product_name: Option<String>,
+}
+
+impl Exporter {
+    fn is_warren(&self) -> bool {
+        self.product_name.as_deref() == Some("Warren")
+    }
 }
 
 /// Writes objects, which are sorted by kind, one to a line.

@@ -1,5 +1,6 @@
 //! A cluster's definitions in a normal form, so that those of any RabbitMQ version and of Warren can be compared.
 
+pub mod defaults;
 pub mod diff;
 pub mod document;
 mod key;

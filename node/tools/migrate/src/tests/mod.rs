@@ -1,5 +1,6 @@
 //! The commands from their arguments to their output, against fixtures, an HTTP mock and a target in memory.
 
+mod defaults;
 mod erlang;
 mod fake_target;
 mod follow;

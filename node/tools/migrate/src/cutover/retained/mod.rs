@@ -10,10 +10,10 @@ use warren_client::Uri;
 use warren_metastore::tree::Component;
 
 use super::plan::Cluster;
-use super::preflight::some_of;
 use super::{Cutover, Step};
 use crate::api::{Api, path, text};
 use crate::error::{Error, Result};
+use crate::report::some_of;
 pub use copies::Copies;
 use copies::{Action, History};
 use mqtt::Retained;
