@@ -81,7 +81,7 @@ fn shovels_exchanges_and_users_are_named_only_if_a_default_changes_them() {
     let user = |name: &str, password: &str| {
         let mut record = User::default();
         record.set_password_with(HashingAlgorithm::Sha256, password.as_bytes(), [1, 2, 3, 4]);
-        let hash = STANDARD.encode(&record.password_hash);
+        let hash = STANDARD.encode(record.password_hash);
         json!({"name": name, "password_hash": hash, "hashing_algorithm": HashingAlgorithm::Sha256.name()})
     };
     let source = json!({
