@@ -128,8 +128,8 @@ pub fn risk(risk: Risk, names: &BTreeSet<Name>) -> (String, Remedy) {
         ),
         Risk::NoReplicas => (
             format!("Only one node holds {queues}."),
-            "Use quorum queues for messages that must survive the loss of a node.",
-            "docs/guides/queue-types.md#setting-the-type",
+            "Use durable queues with their default replicas for messages that must survive the loss of a node.",
+            "docs/guides/classic-queues.md#replicas",
         ),
     };
     (text, Remedy { advice, manual })
