@@ -6,7 +6,7 @@ use lapin::options::QueueDeclareOptions;
 use lapin::types::FieldTable;
 use serde_json::{Value, json};
 use warren_cluster_tests::amqp::text;
-use warren_cluster_tests::{Node, Program, Setup, Stop, wait_for};
+use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, wait_for};
 
 use super::{Client, PERSISTENT};
 
@@ -156,4 +156,36 @@ fn a_decommission_moves_the_replicas_and_takes_none_away_unasked() {
     cluster[1].ctl_ok(&["decommission", cluster[3].name(), "--allow-fewer-replicas"]);
     await_replicas(&cluster[1], "jobs", 2);
     Client::of(&cluster[1]).expect("jobs", 0..100);
+}
+
+#[test]
+fn a_standby_of_one_node_takes_the_queue_over_and_can_give_it_back() {
+    let [east, west] =
+        [("east", 3), ("west", 1)].map(|(name, count)| Setup::new().default_replicas().named(name).http().start(count));
+    let standby = |node: &Node, arguments: &[&str]| {
+        let output = node.command().args(["standby", "-n", node.name()]).args(arguments).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    let url = |cluster: &Cluster| format!("http://guest:guest@127.0.0.1:{}", cluster.http_port(0));
+    let promote = |cluster: &Cluster| {
+        wait_for("a planned promotion", SOON, || {
+            let mut command = cluster[0].command();
+            command.args(["standby", "-n", cluster[0].name(), "promote", "--planned", "--own-url", &url(cluster)]);
+            command.output().unwrap().status.success().then_some(())
+        });
+    };
+
+    let client = Client::of(&east[0]);
+    client.declare("jobs", &[]);
+    client.publish(("", "jobs"), 0..50, 100, PERSISTENT);
+    drop(client);
+    standby(&west[0], &["follow", &url(&east)]);
+
+    promote(&west);
+    assert_eq!(replicas(&west[0], "jobs"), Some(1), "the queue stays in its log");
+    Client::of(&west[0]).publish(("", "jobs"), 50..100, 100, PERSISTENT);
+
+    promote(&east);
+    await_replicas(&east[0], "jobs", 3);
+    Client::of(&east[0]).expect("jobs", 0..100);
 }
