@@ -54,7 +54,7 @@ def ordinary(load: str, case: str) -> list[Figure]:
 
 
 THROUGHPUT = {
-    "Three nodes, the default durable queue: three synced copies in Warren, one unsynced copy in RabbitMQ": [
+    "Three nodes, default queue: three synced copies, or one unsynced in RabbitMQ": [
         Figure("durable queue, 1 KiB", 3, "durable-large"),
         Figure("durable queues, 200 services on 100 of them, 1 KiB", 3, "durable-services"),
         Figure("durable queue, waiting for each confirm, 1 KiB", 3, "durable-confirm"),
