@@ -76,6 +76,7 @@ pub fn run(
         Some(
             Script::SlowRequester
             | Script::StoppedRequester
+            | Script::LargeBesideMinority
             | Script::SensorsBesideFullDisk
             | Script::WorkersBesideFullDisk
             | Script::SensorsWithoutMajority,

@@ -543,7 +543,7 @@ fn a_held_worker_does_not_time_out() {
 
 #[test]
 fn a_large_message_without_a_majority_holds_up_no_other() {
-    passes("run 1 --script large-beside-minority --with small_bounds=true");
+    passes("run 1 --script large-beside-minority");
 }
 
 #[test]

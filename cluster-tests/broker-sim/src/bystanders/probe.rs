@@ -155,7 +155,10 @@ impl Probe {
                 allowance_ms = RECONNECT_MS;
             }
         }
-        Err("a message takes too long".into())
+        let (broker, _) = self.world.nodes[self.node].borrow().broker().ok_or("the node is down")?;
+        let holds: Vec<_> = broker.connections().list().iter().filter_map(|client| client.hold_reason()).collect();
+        note!("{:?}", broker.sessions().budget().intake);
+        Err(format!("a message takes too long, and the node holds clients for {holds:?}").into())
     }
 
     fn is_behind_without_leader(&self) -> bool {

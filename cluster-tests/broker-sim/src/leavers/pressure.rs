@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use warren_broker::alarms::DiskLimit;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::BasicQos;
 
@@ -11,25 +10,27 @@ use super::{UPLOADS, fill, scripts};
 use crate::clients::Queue;
 use crate::clients::receiver::Mode;
 use crate::faults::Fault;
-use crate::grey::scripts::{await_repair, inject};
+use crate::grey::scripts::inject;
 use crate::node::Status;
 use crate::planned::operator::drain;
-use crate::world::{Attempt, World};
+use crate::world::{Attempt, TICK, World};
 
 const JOBS: &str = "jobs";
 const HOLDER: usize = 0;
 const AWAY: usize = 2;
 const RESULTS: u32 = 10;
 
-/// Sets or clears the disk alarm of a node.
-async fn set_alarm(world: &World, node: usize, is_set: bool) -> Attempt {
-    let limit = DiskLimit::Absolute(if is_set { u64::MAX } else { 0 });
-    let set = world.operate(node, |broker| async move {
-        broker.alarms().set_disk_limit(limit).await;
-        Ok::<_, !>(())
-    });
-    set.await?;
-    sleep(Duration::from_secs(2)).await;
+/// Returns once the holder knows of another node's disk alarm.
+async fn raise_alarm(world: &World, lasts_ms: u64) -> Attempt {
+    inject(world, Fault::DiskAlarm, 1, lasts_ms).await;
+    await_alarm(world, true).await
+}
+
+async fn await_alarm(world: &World, is_set: bool) -> Attempt {
+    let (broker, _) = world.nodes[HOLDER].borrow().broker().ok_or("the node is down")?;
+    while broker.alarms().now().is_empty() == is_set {
+        sleep(TICK).await;
+    }
     Ok(())
 }
 
@@ -38,7 +39,7 @@ pub async fn drain_beside_backlog(world: &World) -> Attempt {
     Queue::new(UPLOADS, QueueKind::Classic, 1).declare_at(AWAY).await?;
     fill(HOLDER, &Queue::new(JOBS, QueueKind::Quorum, 3), RESULTS).await?;
     world.nodes[AWAY].borrow().broker().ok_or("the node is down")?.0.maintenance().expect_back();
-    inject(world, Fault::Stop, AWAY, 30_000).await;
+    inject(world, Fault::Stop, AWAY, 35_000).await;
     sleep(Duration::from_secs(5)).await;
     for _ in 0..RESULTS {
         scripts::work(HOLDER, Mode::Get, 100).await?.close().await;
@@ -48,14 +49,17 @@ pub async fn drain_beside_backlog(world: &World) -> Attempt {
     assert!(refusal.contains(UPLOADS) && refusal.contains("they wait for w@n2"), "{refusal}");
     assert_eq!(world.nodes[HOLDER].borrow().status(), Status::Ready);
 
-    set_alarm(world, 1, true).await?;
-    await_repair(world).await;
+    raise_alarm(world, 60_000).await?;
+    while world.nodes[AWAY].borrow().status() != Status::Ready {
+        sleep(TICK).await;
+    }
     sleep(Duration::from_secs(5)).await;
     let refusal = drain(world, HOLDER).await.err().ok_or("the node was drained during the alarm")?.to_string();
     assert!(refusal.contains("a disk alarm"), "{refusal}");
     assert_eq!(world.queue_stats(UPLOADS).await?.ready, 0);
 
-    set_alarm(world, 1, false).await?;
+    await_alarm(world, false).await?;
+    sleep(Duration::from_secs(1)).await;
     assert_eq!(world.queue_stats(UPLOADS).await?.ready, u64::from(RESULTS));
     Ok(())
 }
@@ -67,13 +71,14 @@ pub async fn held_worker(world: &World) -> Attempt {
     let jobs = Queue::new(JOBS, QueueKind::Quorum, 3).with("x-consumer-timeout", TIMEOUT.as_millis() as i64);
     fill(1, &jobs, 2).await?;
 
-    set_alarm(world, 1, true).await?;
+    raise_alarm(world, 35_000).await?;
     let mut worker = scripts::work(HOLDER, Mode::Consume, 100).await?;
     assert!(timeout(4 * TIMEOUT, worker.call(BasicQos::default())).await.is_err(), "the worker was not held");
     let held = world.queue_stats(JOBS).await?;
     assert_eq!((held.ready, held.unacknowledged), (1, 1));
 
-    set_alarm(world, 1, false).await?;
+    await_alarm(world, false).await?;
+    sleep(Duration::from_secs(1)).await;
     assert_eq!(world.queue_stats(UPLOADS).await?.ready, 1);
     sleep(2 * TIMEOUT).await;
     let idle = world.queue_stats(JOBS).await?;
