@@ -146,8 +146,10 @@ pub enum Script {
     LinkLostInLine,
     /// Devices that return while their wills wait for a paused node keep no other client from connecting
     WillsForSilentNode,
-    /// The wills of a node that crashes or is given up are published once, unless their clients return
-    WillsOfFailedNode,
+    /// The wills of a node that crashes are published once, unless their clients return
+    WillsOfCrashedNode,
+    /// A node that was given up ends the connections whose wills its peers have published
+    WillsOfPausedNode,
     /// A scrub has damage repaired while the queue hibernates
     Scrub,
     /// A deleted classic queue passes on its dead letters after a stop or crash of its node, and then leaves the store
@@ -303,7 +305,8 @@ impl Script {
             Script::RepliesToNewQueues => crate::grey::scripts::replies_to_new_queues(&world).await,
             Script::LinkLostInLine => crate::crowd::lose_link_in_line(&world).await,
             Script::WillsForSilentNode => crate::crowd::wills_for_silent_node(&world).await,
-            Script::WillsOfFailedNode => crate::wills::of_failed_node(&world).await,
+            Script::WillsOfCrashedNode => crate::wills::of_crashed_node(&world).await,
+            Script::WillsOfPausedNode => crate::wills::of_paused_node(&world).await,
             Script::CrowdAtStop => crate::crowd::stop(&world).await,
             Script::Crowd => crate::crowd::run(&world).await,
             Script::BusyMetadata => crate::grey::scripts::busy_metadata(&world).await,

@@ -15,11 +15,9 @@ use crate::world::{Attempt, World};
 const AWAY: usize = 2;
 const DELAY_SECONDS: u32 = 30;
 
-/// The node crashes for long, crashes and returns at once, and is paused until its peers give it up.
-pub async fn of_failed_node(world: &World) -> Attempt {
-    let mut watcher = Connection::open(0, "watcher", false, None).await?;
-    watcher.subscribe("will/+", Qos::Zero).await?;
-
+/// The node crashes for long, and later crashes and returns at once.
+pub async fn of_crashed_node(world: &World) -> Attempt {
+    let mut watcher = watch().await?;
     let mut devices = Vec::new();
     for (name, delay) in [("lost", 0), ("returns", 0), ("delayed", DELAY_SECONDS), ("resumes", DELAY_SECONDS)] {
         devices.push(connect(name, delay).await?);
@@ -27,20 +25,23 @@ pub async fn of_failed_node(world: &World) -> Attempt {
     connect("left", 0).await?.disconnect().await?;
     expect(&mut watcher, 2, &[]).await?;
 
-    world.order.set(Some(Order { fault: Fault::Kill, node: AWAY, lasts_ms: 70_000 }));
+    world.order.set(Some(Order { fault: Fault::Kill, node: AWAY, lasts_ms: 55_000 }));
     expect(&mut watcher, 2, &[]).await?;
     devices.push(Connection::open(1, "returns", false, None).await?);
     expect(&mut watcher, 24, &["lost"]).await?;
     devices.push(Connection::open(1, "resumes", true, None).await?);
-    expect(&mut watcher, 60, &["delayed"]).await?;
+    expect(&mut watcher, 50, &["delayed"]).await?;
     await_ready(world).await;
 
     devices.push(connect("restarted", 0).await?);
     world.order.set(Some(Order { fault: Fault::Kill, node: AWAY, lasts_ms: 500 }));
-    expect(&mut watcher, 60, &["restarted"]).await?;
-    await_ready(world).await;
+    expect(&mut watcher, 40, &["restarted"]).await
+}
 
-    // Its node must end the connection, so that the client reports that it is back, and must not repeat the will.
+/// The node is paused until its peers give it up. It must then end the connection, so that the client reports that it
+/// is back, and must not repeat the will.
+pub async fn of_paused_node(world: &World) -> Attempt {
+    let mut watcher = watch().await?;
     let mut paused = connect("paused", 0).await?;
     paused.endures_silence = true;
     world.order.set(Some(Order { fault: Fault::Pause, node: AWAY, lasts_ms: 90_000 }));
@@ -49,7 +50,13 @@ pub async fn of_failed_node(world: &World) -> Attempt {
     while paused.next(Duration::from_millis(100)).await.is_ok() {
         assert!(now() < gives_up_at, "the connection has outlived its will");
     }
-    expect(&mut watcher, 30, &[]).await
+    expect(&mut watcher, 25, &[]).await
+}
+
+async fn watch() -> Attempt<Connection> {
+    let mut watcher = Connection::open(0, "watcher", false, None).await?;
+    watcher.subscribe("will/+", Qos::Zero).await?;
+    Ok(watcher)
 }
 
 /// Connects to the node that fails. A client with a delay has a persistent session.

@@ -436,7 +436,8 @@ fn wills_that_wait_for_a_silent_node_keep_no_client_out() {
 
 #[test]
 fn the_wills_of_a_failed_node_are_published_once_unless_their_clients_return() {
-    passes("run 1 --script wills-of-failed-node");
+    passes("run 1 --script wills-of-crashed-node");
+    passes("run 1 --script wills-of-paused-node");
 }
 
 #[test]

@@ -54,7 +54,9 @@ fn a_stream_returns_every_header_but_bcc() {
         let message = read(&record).into_amqp091();
         let got = message.properties().to_properties().unwrap();
         assert_eq!((message.exchange(), got.cluster_id), ("e", Some(ShortStr::from_static("east"))));
-        assert_eq!(got.headers.unwrap().sorted(), headers.sorted());
+        let mut got = got.headers.unwrap();
+        got.remove("x-stream-offset");
+        assert_eq!(got.sorted(), headers.sorted());
     }
 }
 

@@ -32,7 +32,11 @@ impl Server {
                 let mut socket = BufReader::new(socket.unwrap());
                 let mut request = String::new();
                 while socket.read_line(&mut request).unwrap() > 2 {}
-                let reply = replies.next().unwrap_or_default();
+                let reply = match replies.next().unwrap_or_default() {
+                    // A listing stands for any success, and that of a change has no body.
+                    next if next.contains("<ListBucketResult>") && !request.starts_with("GET ") => reply(200, ""),
+                    next => next,
+                };
                 let is_early = reply.contains(EARLY);
                 if request.contains("expect: 100-continue") && !is_early {
                     socket.get_mut().write_all(b"HTTP/1.1 100 Continue\r\n\r\n").unwrap();
