@@ -7,8 +7,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::Request;
-use hyper::body::Incoming;
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderValue, Request};
+use hyper::body::{Body as _, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -21,6 +22,8 @@ use warren_net::{Handler, Socket};
 
 /// Bytes of a request's line and headers. OAuth 2 tokens can take tens of kilobytes.
 const MAX_HEAD: usize = 128 << 10;
+/// An HTTP/1.1 connection is closed after a request with a larger body.
+const MAX_KEEP_ALIVE_BODY: u64 = 32 << 10;
 /// The application protocols that a TLS listener of [`serve`] offers.
 pub const ALPN: &[&str] = &["h2", "http/1.1", "http/1.0"];
 
@@ -86,7 +89,16 @@ async fn connection(socket: Socket, router: Router, idle_timeout: Duration) {
 async fn serve_http1(io: Io, peer: Peer, router: Router, idle_timeout: Duration) -> hyper::Result<()> {
     let service = service_fn(move |mut request: Request<Incoming>| {
         peer.attach_to(&mut request);
-        router.clone().oneshot(request)
+        // A large body grows the connection's read buffer, which never shrinks and is charged to no account.
+        let is_large = request.body().size_hint().upper().is_none_or(|bytes| bytes > MAX_KEEP_ALIVE_BODY);
+        let response = router.clone().oneshot(request);
+        async move {
+            let Ok(mut response) = response.await;
+            if is_large {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, std::convert::Infallible>(response)
+        }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(idle_timeout).max_buf_size(MAX_HEAD).half_close(true);
