@@ -198,7 +198,7 @@ pub enum Script {
     DrainBesideBacklog,
     /// A consumer's timeout does not run while the broker holds back its acknowledgements
     HeldWorker,
-    /// A large message for a queue without a majority holds up no other large message
+    /// A large message for a queue without a majority holds up no other, even beside a silent QoS 0 subscriber
     LargeBesideMinority,
     /// A requester that has stopped reading holds up no server, and gets its direct replies later
     StoppedRequester,

@@ -3,13 +3,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use tokio::time::{sleep, timeout};
 use warren_broker::intake::LARGE;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{BasicConsume, ConfirmSelect, Properties};
+use warren_proto::amqp091::{BasicConsume, BasicQos, ConfirmSelect, QueueBind};
+use warren_proto::mqtt::Qos;
 
 use crate::clients::receiver::{Receiver, Settlement};
 use crate::clients::sender::{self, Sender};
-use crate::clients::{Queue, connect_without_heartbeats, consumer, short};
+use crate::clients::{Queue, connect_without_heartbeats, consumer, mqtt, short};
 use crate::faults::Fault;
 use crate::grey::scripts::{await_repair, inject, unhindered};
 use crate::leavers::{fill, number_of};
@@ -69,30 +71,34 @@ async fn upload(world: &World, ledger: &Ledger, node: usize) -> Attempt {
     Ok(())
 }
 
-/// A large message that waits for its queue's majority holds up no large message for a queue of the same node.
+/// While a large message waits for its queue's majority, other large messages pass. That includes those which also go to
+/// a QoS 0 subscriber beyond the partition.
 pub async fn beside_minority(world: &World) -> Attempt {
     const ALONE: usize = 2;
+    const TOPIC: &str = "scans";
     Queue::new(IMAGES, QueueKind::Quorum, 3).declare_at(0).await?;
-    Queue::new(BATCH, QueueKind::Classic, 1).declare_at(ALONE).await?;
-    let ledger = Ledger::open(world, BATCH, Promises::of_queue(&Queue::new(BATCH, QueueKind::Classic, 1)));
+    let mut bystander = connect_without_heartbeats(ALONE).await?;
+    Queue::new(BATCH, QueueKind::Classic, 1).declare(&mut bystander).await?;
+    let [queue, exchange, routing_key] = [BATCH, "amq.topic", TOPIC].map(short);
+    bystander.call(QueueBind { queue, exchange, routing_key, ..Default::default() }).await?;
+    bystander.call(ConfirmSelect::default()).await?;
+    let mut subscriber = mqtt::Connection::open(0, "display", true, None).await?;
+    subscriber.subscribe(TOPIC, Qos::Zero).await?;
+    sleep(Duration::from_secs(1)).await;
 
-    for mode in [sender::Mode::Confirms, sender::Mode::Transactions, sender::Mode::Stomp] {
-        inject(world, Fault::Isolate, ALONE, 10_000).await;
-        tokio::time::sleep(Duration::from_secs(3)).await;
-        let mut uploader = Sender::open(ALONE, IMAGES, mode).await?;
-        uploader.send(0, &vec![0; LARGE + 1_000].into(), &Properties::persistent());
-        uploader.exchange(world, &ledger, TICK).await?;
+    inject(world, Fault::Isolate, ALONE, 10_000).await;
+    sleep(Duration::from_secs(3)).await;
+    let mut uploader = connect_without_heartbeats(ALONE).await?;
+    sender::publish(&mut uploader, "", IMAGES, &vec![0; LARGE + 1_000].into());
+    let _ = timeout(Duration::from_secs(1), uploader.call(BasicQos::default())).await;
+    let (broker, _) = world.nodes[ALONE].borrow().broker().ok_or("the node is down")?;
+    assert!(broker.sessions().budget().intake.has_paused(), "the upload does not wait");
 
-        let mut bystander = connect_without_heartbeats(ALONE).await?;
-        bystander.call(ConfirmSelect::default()).await?;
-        for _ in 0..3 {
-            sender::publish(&mut bystander, "", BATCH, &vec![0; 2 * LARGE].into());
-            unhindered(&format!("a publish beside {mode:?}"), confirmed(&mut bystander)).await?;
-            uploader.exchange(world, &ledger, TICK).await?;
-        }
-        await_repair(world).await;
-        tokio::time::sleep(Duration::from_secs(5)).await;
+    for _ in 0..3 {
+        sender::publish(&mut bystander, "amq.topic", TOPIC, &vec![0; 2 * LARGE].into());
+        unhindered("a large publish", confirmed(&mut bystander)).await?;
     }
+    await_repair(world).await;
     Ok(())
 }
 

@@ -157,7 +157,6 @@ impl Probe {
         }
         let (broker, _) = self.world.nodes[self.node].borrow().broker().ok_or("the node is down")?;
         let holds: Vec<_> = broker.connections().list().iter().filter_map(|client| client.hold_reason()).collect();
-        note!("{:?}", broker.sessions().budget().intake);
         Err(format!("a message takes too long, and the node holds clients for {holds:?}").into())
     }
 

@@ -152,7 +152,7 @@ impl Gate {
     }
 
     /// Whether the next publish has to be shown to [`admit`](Self::admit) before it is handled. That is rare: it takes
-    /// an absent node and a full disk.
+    /// a backlog whose disk is full or slow.
     #[inline]
     pub fn checks_routes(&self) -> bool {
         self.broker.router().may_lack_room() && !self.admits_all

@@ -76,7 +76,7 @@ impl Channel {
     pub fn is_publishing_to_paused_queue(&mut self, context: &Context) -> bool {
         let Some((method, properties)) = self.assembly.awaiting_body() else { return false };
         let route = foresee_route(&mut self.publisher, method, properties);
-        route.is_some_and(|route| route.queues.iter().any(|queue| context.broker.router().is_paused(queue)))
+        route.is_some_and(|route| route.queues.iter().any(|queue| context.broker.router().holds_up_publishers(queue)))
     }
 
     /// The route of the publish that a content header continues. Errors are left for when the frame is handled.

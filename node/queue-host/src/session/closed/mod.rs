@@ -186,7 +186,7 @@ impl QueueRouter {
     /// Whether [`has_room_for_all`](Self::has_room_for_all) can be false for any route. Cheap enough to call for each publish.
     #[inline]
     pub fn may_lack_room(&self) -> bool {
-        self.closed_channels.refused.load(Relaxed) > 0
+        self.closed_channels.refused.load(Relaxed) > 0 || self.queue_transport().is_reply_path_congested(self.me())
     }
 
     /// Whether a publish with this route may be admitted. It has to wait while one of its queues is paused and has a
@@ -195,8 +195,11 @@ impl QueueRouter {
     ///
     /// What the disk refuses counts as held publishes. Flow control then holds open channels, but not a client that
     /// connects for each message. Such clients could set the memory alarm, which would block all other publishers too.
+    /// For the same reason, a direct reply waits while the way to its requester's backlog is congested.
     pub fn has_room_for_all(&self, route: &Route) -> bool {
+        let transport = self.queue_transport();
         route.queues.iter().all(|queue| self.has_room_for(queue))
+            && !route.replies.iter().any(|address| transport.is_reply_path_congested(address.session.node))
     }
 
     fn has_room_for(&self, queue: &QueueTarget) -> bool {
@@ -204,7 +207,12 @@ impl QueueRouter {
         let is_full = self.may_lack_room()
             && self.sessions().budget().held_publishes.is_spent()
             && self.closed_channels.backlogs.lock().get(&Destination::of(queue)).is_some_and(is_refused);
-        !is_full || has_only_qos0_subscribers(queue) || !self.is_paused(queue)
+        !is_full || !self.holds_up_publishers(queue)
+    }
+
+    /// Whether a queue is [paused](Self::is_paused), and publishers have to wait for it.
+    pub fn holds_up_publishers(&self, queue: &QueueTarget) -> bool {
+        !has_only_qos0_subscribers(queue) && self.is_paused(queue)
     }
 }
 

@@ -42,9 +42,14 @@ pub async fn publish(broker: &Arc<Broker>, caller: &Context, publication: Public
         return Err(Error::new(Code::Timeout, "the message was rejected: this node's metadata is behind"));
     }
     let (route, message) = prepare(broker, caller, publication).await?;
-    if !broker.router().has_room_for_all(&route) {
-        return Err(Error::new(Code::Timeout, "the message was rejected: a queue is unavailable"));
-    }
+    let room = async {
+        while !broker.router().has_room_for_all(&route) {
+            tokio::time::sleep(TICK).await;
+        }
+    };
+    let refusal = |_| Error::new(Code::Timeout, "the message was rejected: this node has no room to keep it");
+    tokio::time::timeout(CONFIRM_TIMEOUT, room).await.map_err(refusal)?;
+
     let (mut session, mut events) = open_session(broker, caller);
     session.submit(&route, message, PublishOptions { token: Some(1), mandatory: true })?;
     let outcome = tokio::time::timeout(CONFIRM_TIMEOUT, outcome(&mut session, &mut events)).await;
