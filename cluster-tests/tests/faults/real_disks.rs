@@ -123,8 +123,8 @@ fn a_disk_that_has_little_room_left_stops_publishers_everywhere_until_there_is_m
         amqp::publish_numbers(&channel, queue, 0..20, amqp::REPLY_TIMEOUT).await;
         (connection, channel)
     });
-    // Below the default limit of 50 MB, and enough for all that is under way.
-    cluster.fill_disk_up_to(2, 30_000_000);
+    // Below the default limit of a tenth of the volume, and enough for all that is under way.
+    cluster.fill_disk_up_to(2, 18_000_000);
     let alarm = format!("Free disk space alarm on node {}", cluster[2].name());
     wait_for("another node to know", Duration::from_secs(60), || {
         String::from_utf8_lossy(&cluster[0].ctl(&["check_alarms"]).stderr).contains(&alarm).then_some(())
