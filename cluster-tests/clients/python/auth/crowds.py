@@ -44,6 +44,7 @@ class Gate:
 
     def __init__(self, s: Scenario) -> None:
         self.held = 0
+        self.denies_wills = False
         self.slapd_port = s.options.listen
         self.loop = asyncio.new_event_loop()
         self.is_open = asyncio.Event()
@@ -62,7 +63,7 @@ class Gate:
             headers = parse_headers(io.BytesIO(await reader.readuntil(b"\r\n\r\n")))
             request = await reader.readexactly(int(headers["content-length"]))
             verdict = b"deny"
-            if b"username=web&" in request:
+            if b"username=web&" in request and not (self.denies_wills and b"routing_key=will" in request):
                 await self.admit()
                 verdict = b"allow management"
             writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(verdict), verdict))
@@ -155,8 +156,11 @@ def takeover(s: Scenario, gate: Gate) -> None:
     observer.queue_declare("wills", durable=True)
     observer.queue_bind("wills", "amq.topic", "will.*")
     old, new = Raw(s.options.mqtt, 4), Raw(s.options.mqtt, 4)
+    # A will is also checked at the CONNECT. A grant would be cached, and the second check would not have to wait.
+    gate.denies_wills = True
     old.send(old.connect_packet("meter", "web", will={}))
     s.equal("the device connects", old.connack(), 0)
+    gate.denies_wills = False
 
     with gate.shut():
         new.send(new.connect_packet("meter", "guest", will={}))
