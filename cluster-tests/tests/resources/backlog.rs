@@ -61,7 +61,7 @@ fn a_limit_far_below_a_backlog_is_kept_to_without_more_memory() {
     let before = resident();
 
     let limited = format!("{{\"max-length\": {limit}}}");
-    cluster[0].ctl_ok(&["set_policy", "short", "^backlog$", &limited, "--apply-to", "quorum_queues"]);
+    cluster[0].ctl_ok(&["set_policy", "short", "^backlog$", &limited, "--apply-to", "quorum_queues", "--force"]);
     let mut most = before.clone();
     let (_connection, channel) = runtime.block_on(amqp::confirm_channel(&cluster[1])).unwrap();
     wait_for("the queue to be short", Duration::from_secs(60), || {
