@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::json;
 use warren_backup::StoppedNode;
 use warren_broker::Broker;
-use warren_broker::changes::{Plan, Refusal, Tense};
+use warren_broker::changes::{Plan, Refusal, Remedy, Tense};
 use warren_broker::definitions::{Document, ImportOptions};
 use warren_broker::membership::formation::Peer;
 use warren_management::feature_flags::{self, Selection};
@@ -63,7 +63,7 @@ fn check_join(deletion: Option<&Plan>, state: &NodeState, request: &Request) -> 
         Some(plan) => plans::check(plan, request.flag("force"), &command),
         None if request.flag("force") => Ok(()),
         None => {
-            let refusal = Refusal { reasons: name_deleted(None, Tense::Conditional), can_be_forced: true };
+            let refusal = Refusal { reasons: name_deleted(None, Tense::Conditional), remedy: Some(Remedy::Force) };
             Err(Error::refused(&refusal, &command))
         }
     }

@@ -7,6 +7,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use warren_broker::definitions::export::PBKDF2_WARNING;
 use warren_broker::definitions::{Document, Rehearsal};
+use warren_management::health::quoted;
 use warren_management::wire::PLAN_IMPORT;
 use warren_management::{Code, Error};
 use warren_metastore::records::HashingAlgorithm;
@@ -109,10 +110,18 @@ pub async fn rehearse(call: &Call) -> Exit {
         print_updates(plan);
     }
     if let Some(refusal) = &reply.refusal {
-        return call.refused_with(refusal, plan);
+        return call.refused_with(&naming_file(call, refusal), plan);
     }
     call.say_would_succeed(plan);
     Exit::Ok
+}
+
+/// Puts the file's name, which the node does not know, into the command that a refusal recommends.
+fn naming_file(call: &Call, refusal: &Error) -> Error {
+    let file = Some(call.text("file")).filter(|file| !file.is_empty()).unwrap_or("-");
+    let updates = call.args.get("update-arguments") == Some(&Value::Bool(true));
+    let option = if updates { " --update-arguments" } else { "" };
+    refusal.clone().naming_command(&format!("warren ctl import_definitions {}{option}", quoted(file)))
 }
 
 fn lines(list: &Value) -> impl Iterator<Item = &str> {
@@ -182,7 +191,7 @@ pub async fn import(call: &Call) -> Exit {
         Err(failure) => return call.failed(&failure),
     };
     if let Some(refusal) = &reply.refusal {
-        return call.refused(refusal);
+        return call.refused(&naming_file(call, refusal));
     }
     lines(&reply.value["notices"]).for_each(|notice| complain!("Warning: {notice}"));
 

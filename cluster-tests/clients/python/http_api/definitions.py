@@ -66,7 +66,10 @@ def test_a_change_that_drops_messages_is_a_conflict(case: Case) -> None:
     for request, body in changes:
         refusal = case.expect(409, request, body)
         assert refusal["error"] == "needs_force" and "Would drop 2" in refusal["reason"] and refusal["reason"].endswith("--force"), refusal
-        has(case.expect(200, f"{request}?dry_run=true", body), needs_force=True, dropped_total=2, refusal=refusal["reason"])
+        assert "?force=true" in refusal["reason"], refusal
+        plan = case.expect(200, f"{request}?dry_run=true", body)
+        has(plan, needs_force=True, dropped_total=2)
+        equal(plan["refusal"].splitlines()[:-1], refusal["reason"].splitlines()[:-1])
         has(case.expect(200, f"{request}?dry_run=true&force=true", body), needs_force=True, refusal=None)
         case.expect(400, f"{request}?dry-run=true&force=true", body)
     case.expect(400, "DELETE queues/$/q?dry_run=true")

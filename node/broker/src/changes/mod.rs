@@ -27,7 +27,7 @@ use warren_proto::ids::GroupId;
 use crate::Broker;
 pub use impact::{Impact, Tense};
 pub use links::DisplacedLink;
-pub use plan::{DeletedQueue, Mode, Plan, Refusal};
+pub use plan::{DeletedQueue, Mode, Plan, Refusal, Remedy};
 pub use policies::PolicyEdit;
 pub(crate) use policies::PolicyLocks;
 use routes::Reach;

@@ -62,8 +62,27 @@ pub struct DeletedQueue {
 pub struct Refusal {
     /// One line for each queue, link or object.
     pub reasons: Vec<String>,
-    /// False if a policy protects one of the queues.
-    pub can_be_forced: bool,
+    /// What would let the plan pass. `None` if a policy protects one of the queues.
+    pub remedy: Option<Remedy>,
+}
+
+/// The narrowest option that accepts a plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Remedy {
+    /// The plan loses messages.
+    Force,
+    /// The plan only skips objects.
+    AllowSkips,
+}
+
+impl Remedy {
+    /// The option on the command line.
+    pub fn option(self) -> &'static str {
+        match self {
+            Remedy::Force => "--force",
+            Remedy::AllowSkips => "--allow-skips",
+        }
+    }
 }
 
 impl Refusal {
@@ -71,7 +90,10 @@ impl Refusal {
         let more = self.reasons.len().checked_sub(MAX_REASONS).filter(|more| *more > 0);
         let more = more.map(|more| format!("and {more} more, which a dry run lists"));
         let lines: Vec<String> = self.reasons.iter().take(MAX_REASONS).cloned().chain(more).collect();
-        let summary = if self.can_be_forced { "needs --force" } else { "is refused, also with --force" };
+        let summary = match self.remedy {
+            Some(remedy) => format!("needs {}", remedy.option()),
+            None => "is refused, also with --force".to_owned(),
+        };
         format!("The change {summary}:\n  {}", lines.join("\n  "))
     }
 }
@@ -85,7 +107,7 @@ impl Plan {
 
         let protected: Vec<String> = self.protected().collect();
         if !protected.is_empty() {
-            return Err(Refusal { reasons: protected, can_be_forced: false });
+            return Err(Refusal { reasons: protected, remedy: None });
         }
         if mode == Mode::Force {
             return Ok(());
@@ -93,8 +115,9 @@ impl Plan {
 
         let mut reasons = self.losses(Tense::Conditional);
         reasons.extend(self.arguments.iter().filter_map(describe_risk));
+        let remedy = Some(if reasons.is_empty() { Remedy::AllowSkips } else { Remedy::Force });
         reasons.extend(self.skipped.iter().cloned());
-        if reasons.is_empty() { Ok(()) } else { Err(Refusal { reasons, can_be_forced: true }) }
+        if reasons.is_empty() { Ok(()) } else { Err(Refusal { reasons, remedy }) }
     }
 
     /// A line for each queue that loses messages to policies or is deleted, and for each link that ends.
@@ -203,7 +226,7 @@ mod tests {
     fn a_protected_queue_cannot_be_forced_to_drop_and_can_lose_its_protection() {
         let protected = json!({"protected-from-deletion": true, "expires": 1000});
         let refusal = plan(protected.clone(), json!({"max-length": 100}), Some(500)).check(Mode::Force).unwrap_err();
-        assert!(!refusal.can_be_forced);
+        assert_eq!(refusal.remedy, None);
         assert_eq!(
             refusal.reasons,
             ["queue 'orders' in vhost '/': Would drop 400 of its messages. The policy 'cap' protects the queue."]
@@ -217,6 +240,7 @@ mod tests {
     fn a_refusal_lists_a_bounded_number_of_reasons() {
         let skipped = (0..MAX_REASONS + 7).map(|number| format!("binding {number}")).collect();
         let text = Plan { skipped, ..Plan::default() }.check(Mode::Safe).unwrap_err().to_string();
+        assert!(text.starts_with("The change needs --allow-skips:"), "{text}");
         assert!(text.ends_with("binding 19\n  and 7 more, which a dry run lists"), "{text}");
     }
 }

@@ -65,7 +65,8 @@ impl ApiError {
 
 impl<E: Into<Error>> From<E> for ApiError {
     fn from(error: E) -> Self {
-        let Error { code, message, cause } = error.into();
+        let error: Error = error.into();
+        let Error { code, message, cause } = error.naming_query();
         match code {
             Code::NotFound | Code::NoSuchUser | Code::NoSuchVhost => {
                 Self::new(StatusCode::NOT_FOUND, "not_found", message)

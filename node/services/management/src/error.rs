@@ -89,18 +89,30 @@ impl Error {
     /// The refusal of a plan. `command` is the one that would make the change, without `--force`.
     pub fn refused(refusal: &Refusal, command: &str) -> Self {
         let error = Error::from(refusal);
-        if !refusal.can_be_forced {
-            return error;
-        }
-        Error { message: format!("{refusal}{REMEDY}{command} --force"), ..error }
+        let Some(remedy) = refusal.remedy else { return error };
+        Error { message: format!("{refusal}{REMEDY}{command} {}", remedy.option()), ..error }
     }
 
     /// Replaces the command in the refusal of a plan. Other errors stay as they are.
     pub fn naming_command(self, command: &str) -> Self {
-        match self.message.rsplit_once(REMEDY).filter(|_| self.cause == Some(Cause::NeedsForce)) {
-            Some((reasons, _)) => Error { message: format!("{reasons}{REMEDY}{command} --force"), ..self },
-            None => self,
-        }
+        let Some((reasons, _, option)) = self.remedy() else { return self };
+        let message = format!("{reasons}{REMEDY}{command} --{option}");
+        Error { message, ..self }
+    }
+
+    /// Names the HTTP API's query parameter in the refusal of a plan. Other errors stay as they are.
+    pub fn naming_query(self) -> Self {
+        let Some((reasons, command, option)) = self.remedy() else { return self };
+        let query = option.replace('-', "_");
+        let message = format!("{reasons}\nTo accept this, add ?{query}=true, or run: {command} --{option}");
+        Error { message, ..self }
+    }
+
+    /// The reasons of a refused plan, the command that accepts it, and the name of that command's last option.
+    fn remedy(&self) -> Option<(&str, &str, &str)> {
+        let (reasons, line) = self.message.rsplit_once(REMEDY).filter(|_| self.cause == Some(Cause::NeedsForce))?;
+        let (command, option) = line.rsplit_once(" --")?;
+        Some((reasons, command, option))
     }
 
     /// A fault inside the node.
@@ -191,7 +203,7 @@ impl From<AdminError> for Error {
 
 impl From<&Refusal> for Error {
     fn from(refusal: &Refusal) -> Self {
-        Error::because(if refusal.can_be_forced { Cause::NeedsForce } else { Cause::Protected }, refusal.to_string())
+        Error::because(if refusal.remedy.is_some() { Cause::NeedsForce } else { Cause::Protected }, refusal.to_string())
     }
 }
 

@@ -54,7 +54,7 @@ use warren_raft::majority::{self, Fitness};
 use crate::disk;
 use crate::policy_effect::Ineffective;
 use crate::standby::Lag;
-pub(crate) use rules::quoted;
+pub use rules::quoted;
 
 /// The most queues that a finding or a node's summary lists by name. Further queues are only counted.
 const MAX_NAMED: usize = 20;

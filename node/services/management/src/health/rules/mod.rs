@@ -108,6 +108,6 @@ fn status_command(group: &GroupName) -> String {
 }
 
 /// Quotes a name for a shell. Clients choose the names, and operators paste the command into a shell.
-pub(crate) fn quoted(word: &str) -> String {
+pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
