@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lapin::options::{BasicCancelOptions, BasicConsumeOptions, BasicQosOptions};
+use lapin::options::{BasicCancelOptions, BasicConsumeOptions, BasicQosOptions, QueueDeclareOptions};
 use lapin::types::FieldTable;
 use serde_json::{Value, json};
 use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, wait_for};
@@ -195,4 +195,37 @@ fn an_exclusive_consumer_is_alone_on_a_quorum_queue_and_refused_by_a_stream() {
         assert!(consume("ledger", true).await.unwrap_err().contains("in exclusive use"));
         assert!(consume("events", true).await.unwrap_err().contains("exclusive consumers not supported"));
     });
+}
+
+#[test]
+fn only_a_skipped_object_that_could_be_missed_refuses_an_import() {
+    let cluster = Cluster::shared(1);
+    let node = &cluster[0];
+    let file = cluster.directory().join("skips.json");
+    let import = ["import_definitions", file.to_str().unwrap()];
+    let write = |queue: &str| {
+        let binding = json!({
+            "vhost": "/", "source": "amq.topic", "destination": queue, "destination_type": "queue", "routing_key": "a",
+            "arguments": {}
+        });
+        let document = json!({"queues": [{"vhost": "/", "name": "amq.gen-left"}], "bindings": [binding]});
+        std::fs::write(&file, document.to_string()).unwrap();
+    };
+
+    write("amq.gen-left");
+    node.ctl_ok(&import);
+    write("gone");
+    assert_refused(node, &import, &["queue 'gone'", "skips.json' --allow-skips"]);
+    node.ctl_ok(&[&import[..], &["--allow-skips"]].concat());
+}
+
+#[test]
+fn a_transient_queue_of_a_stopped_node_refuses_no_limit() {
+    let mut cluster = Cluster::start(3);
+    amqp::with_channel(&cluster[2], async |channel| {
+        channel.queue_declare("passing".into(), QueueDeclareOptions::default(), FieldTable::default()).await.unwrap();
+    });
+    cluster[2].stop(Stop::Kill);
+    let limit = ["set_policy", "cap", "^passing", r#"{"max-length": 4}"#];
+    wait_for("the node to be declared down", SOON, || cluster[0].ctl(&limit).status.success().then_some(()));
 }

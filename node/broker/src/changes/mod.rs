@@ -144,10 +144,12 @@ impl Broker {
         groups.dedup();
         let backlogs = self.backlogs(&groups).await;
 
-        // A queue that does not exist is empty: it was deleted meanwhile, or it is a target that only `after` has.
+        // A queue that does not exist is empty: it was deleted meanwhile, or it is a target that only `after` has. So
+        // is a transient queue whose node has exited.
         let latest = self.metadata.projections().load();
         let backlog_of = |group: GroupId| {
-            backlogs.get(&group).copied().or_else(|| latest.queue_of_group(group).is_none().then(Backlog::default))
+            let is_gone = || latest.queue_of_group(group).is_none_or(|queue| self.router.has_ended_with_home(queue));
+            backlogs.get(&group).copied().or_else(|| is_gone().then(Backlog::default))
         };
         let mut filled: HashMap<GroupId, Backlog> =
             targets.keys().filter_map(|group| Some((*group, backlog_of(*group)?))).collect();

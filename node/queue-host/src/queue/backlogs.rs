@@ -56,6 +56,7 @@ fn upper_bound(stats: &QueueStats) -> Backlog {
         dead_letters: stats.dead,
         expiring: messages + stats.unacknowledged,
         most_failures: if may_have_failed { u32::MAX } else { 0 },
+        consumers: stats.consumer_count(),
         oldest_segment: None,
     }
 }

@@ -22,6 +22,9 @@ use crate::operations::queue::check_quorum_flags;
 use crate::operations::rules::MAX_NAME;
 use crate::operations::{BindingSpec, QueueSpec};
 
+/// Starts the name of a queue that the server has named for one client.
+const SERVER_NAMED: &str = "amq.gen-";
+
 fn is_built_in(exchange: &document::Exchange) -> bool {
     exchange.name.is_empty() || exchange.name.starts_with("amq.")
 }
@@ -101,6 +104,11 @@ impl Run<'_> {
     pub(super) fn queue(&self, of: &document::Queue, coming: Option<&Policies>) -> Prepared {
         let vhost = vhost_of(&of.vhost);
         if self.target.metadata.queue_target(vhost, &of.name).is_some() {
+            return Ok(None);
+        }
+        // Exports have such queues, but no client would look for one again. Leaving it out is no reason to refuse.
+        if of.name.starts_with(SERVER_NAMED) {
+            self.notice(format!("{} is left out: the server has named it for one client", named_queue(of)));
             return Ok(None);
         }
         if of.name.starts_with("amq.") {
@@ -184,6 +192,10 @@ impl Run<'_> {
             DestinationKind::Queue => metadata.queue_target(vhost, &of.destination).is_some(),
             DestinationKind::Exchange => metadata.exchange(vhost, &of.destination).is_some(),
         };
+        if !leads_somewhere && kind == DestinationKind::Queue && of.destination.starts_with(SERVER_NAMED) {
+            self.notice(format!("{} is left out: the server has named its queue for one client", named_binding(of)));
+            return Ok(None);
+        }
         if !leads_somewhere {
             return left_out("what it leads to does not exist");
         }

@@ -20,6 +20,9 @@ pub struct Backlog {
     pub expiring: u64,
     /// The highest number of failed deliveries that any one message has.
     pub most_failures: u32,
+    /// The number of consumers. A queue that has one does not expire.
+    #[serde(default)]
+    pub consumers: u64,
     /// What retention would delete first. `None` unless the queue is a stream whose node reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_segment: Option<OldestSegment>,
@@ -52,6 +55,7 @@ impl Backlog {
             dead_letters: overview.dead.max(queue.outbox().len()),
             expiring: outlook.expiring,
             most_failures: outlook.most_failures,
+            consumers: overview.consumers,
             oldest_segment: None,
         }
     }
@@ -67,6 +71,7 @@ impl Backlog {
             dead_letters,
             expiring: queue.outlook().expiring,
             most_failures: 0,
+            consumers: overview.consumers,
             oldest_segment: None,
         }
     }

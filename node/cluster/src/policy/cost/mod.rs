@@ -40,7 +40,7 @@ pub enum Loss {
     Unknown,
     /// A stream would delete the whole segments that are beyond its new retention.
     Segments,
-    /// The queue would be deleted with its messages once it is unused for long enough.
+    /// The queue has no consumer, and would be deleted with its messages once it is unused for long enough.
     QueueIfUnused,
 }
 
@@ -196,7 +196,7 @@ fn loss(old: &Limits, new: &Limits, backlog: Option<Backlog>) -> Loss {
         && backlog.and_then(|backlog| backlog.oldest_segment).is_none_or(|oldest| new.deletes(oldest))
     {
         Loss::Segments
-    } else if is_stricter(old.expires_ms, new.expires_ms) {
+    } else if is_stricter(old.expires_ms, new.expires_ms) && backlog.is_none_or(|backlog| backlog.consumers == 0) {
         Loss::QueueIfUnused
     } else {
         Loss::Nothing

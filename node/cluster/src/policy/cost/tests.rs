@@ -16,6 +16,13 @@ fn risk(old: (Value, DeadLetterRoute), new: (Value, DeadLetterRoute), backlog: O
 }
 
 #[test]
+fn an_expiry_costs_a_queue_with_a_consumer_nothing() {
+    let [old, new] = [json!({}), json!({"expires": 1})].map(|policy| settings(Quorum, json!({}), policy));
+    let consumed = Backlog { consumers: 1, ..backlog() };
+    assert!(Cost::of_change((&old, Nowhere), (&new, Nowhere), Some(consumed)).is_free());
+}
+
+#[test]
 fn only_limits_that_remove_waiting_messages_are_a_loss() {
     let loss = |kind, policy| {
         let [old, new] = [json!({}), policy].map(|policy| settings(kind, json!({}), policy));
