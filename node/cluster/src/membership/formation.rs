@@ -205,7 +205,7 @@ pub async fn find_cluster(
         } else if round.is_multiple_of(ROUNDS_PER_LOG) {
             let missing = candidates.missing(me, &hellos);
             tracing::info!(?missing, "waiting for the other nodes to form the cluster");
-            if round == ROUNDS_PER_LOG && candidates.lacks_company(me) {
+            if round > 0 && candidates.lacks_company(me) {
                 tracing::warn!(
                     "a new cluster needs a majority of its nodes to run at once; for a cluster of one node, set \
                      cluster_formation.target_cluster_size_hint = 1"
