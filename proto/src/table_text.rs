@@ -11,6 +11,7 @@ impl<'a> ValueRef<'a> {
     /// The value as UTF-8 without a NUL. Tables and arrays become JSON, and bytes that are no such text become Base64.
     pub(crate) fn to_text(self) -> Cow<'a, str> {
         match self {
+            ValueRef::ByteArray(bytes) if bytes.iter().any(u8::is_ascii_control) => BASE64.encode(bytes).into(),
             ValueRef::LongStr(bytes) | ValueRef::ByteArray(bytes) => match std::str::from_utf8(bytes) {
                 Ok(text) if !text.contains('\0') => text.into(),
                 _ => BASE64.encode(bytes).into(),
@@ -77,6 +78,7 @@ mod tests {
             (FieldValue::Decimal { scale: 0, value: 7 }, "7"),
             (FieldValue::ByteArray(Bytes::from_static(b"text")), "text"),
             (FieldValue::ByteArray(Bytes::from_static(b"\xff\x01")), "/wE="),
+            (FieldValue::ByteArray(Bytes::from_static(b"\x01\x02")), "AQI="),
             (FieldValue::text("a\0"), "YQA="),
             (FieldTable::new().with("k", FieldValue::Array(list)).into(), r#"{"k":[0.1,"NaN",null,"\""]}"#),
         ] {

@@ -144,6 +144,12 @@ def further_header_from_a_stream(member: Member) -> bool:
 
 
 @member_rule("Headers across protocols")
+def escaped_line_break(member: Member) -> bool:
+    is_text = member.is_at(r"UserProperty\.[\w-]+") and isinstance(member.rabbitmq, str)
+    return is_text and member.rabbitmq.replace("\n", r"\u000a") == member.warren
+
+
+@member_rule("Headers across protocols")
 def byte_array_from_a_stream(member: Member) -> bool:
     is_bytes = isinstance(member.warren, tuple) and member.warren[0] == "x"
     return member.is_at(r"consumer stream.*\.headers\.[\w-]+") and is_bytes and member.rabbitmq == ("S", member.warren[1])

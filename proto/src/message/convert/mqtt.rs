@@ -34,7 +34,7 @@ impl Message {
         let header = |name| from.headers()?.get(name)?.as_long_str();
         let encoded = (from.text(Property::Type) == Some(ENCODED_BODY)).then_some(ENCODED_CONTENT_TYPE);
         if let Some(content_type) = encoded.or_else(|| text(from.text(Property::ContentType)?.as_bytes())) {
-            put(out, id::CONTENT_TYPE, Value::Text(content_type));
+            put(out, id::CONTENT_TYPE, Value::Text(&escaped(content_type)));
         }
         let correlation = from.bytes(Property::CorrelationId).or_else(|| header(CORRELATION_ID));
         if let Some(data) = correlation.filter(|data| data.len() <= usize::from(u16::MAX)) {
@@ -60,8 +60,9 @@ impl Message {
 
 /// A value that is too long for one property goes on in further ones of the same name.
 fn put_user_property(out: &mut Vec<u8>, name: &str, value: ValueRef<'_>) {
-    let name = if name.contains('\0') { Cow::from(name.replace('\0', "\u{fffd}")) } else { name.into() };
+    let name = escaped(name);
     let value = value.as_float().and_then(scientific).map_or_else(|| value.to_text(), Cow::from);
+    let value = escaped(&value);
     let mut rest = &*value;
     loop {
         let part;
@@ -71,6 +72,28 @@ fn put_user_property(out: &mut Vec<u8>, name: &str, value: ValueRef<'_>) {
             return;
         }
     }
+}
+
+/// Writes control characters and noncharacters as JSON does. A client may close its connection on those (section 1.5.4),
+/// and would get the same message again after each reconnect.
+fn escaped(text: &str) -> Cow<'_, str> {
+    let is_disallowed = |character: char| {
+        character.is_control()
+            || matches!(character, '\u{fdd0}'..='\u{fdef}')
+            || u32::from(character) & 0xfffe == 0xfffe
+    };
+    if !text.contains(is_disallowed) {
+        return text.into();
+    }
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if is_disallowed(character) {
+            escaped.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped.into()
 }
 
 /// A finite number as RabbitMQ prints it: 5.00000000000000000000e+00.

@@ -100,6 +100,13 @@ fn an_mqtt_subscriber_gets_every_header_but_bcc() {
 }
 
 #[test]
+fn an_mqtt_subscriber_gets_no_character_that_it_may_refuse() {
+    let headers = FieldTable::new().with("a\tb", "é\n\u{1ffff}").with("list", keys("\u{7f}"));
+    let expected = [(r"a\u0009b", r"é\u000a\ud83f\udfff"), ("list", r#"["\u007f"]"#)];
+    assert_eq!(user_properties(&published(headers)), expected.map(|(name, value)| (name.into(), value.into())));
+}
+
+#[test]
 fn a_topic_holds_only_while_the_message_has_its_routing_key() {
     let publish = |topic| {
         let envelope = MqttEnvelope {
