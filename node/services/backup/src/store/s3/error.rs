@@ -36,6 +36,8 @@ pub enum S3Error {
     Connection { server: String, cause: Box<ureq::Error> },
     #[error("the reply has more than {0} bytes")]
     TooLarge(u64),
+    #[error("the upload was answered without an ETag, and the store does not have it: check the endpoint")]
+    Unconfirmed,
     #[error("the reply is not one of S3: check the endpoint")]
     Malformed,
     #[error(

@@ -38,11 +38,21 @@ pub struct Request<'a> {
     pub max_bytes: u64,
     /// Set if a refusal in plain text may be shown, without these secrets of the request.
     pub secrets: Option<Vec<String>>,
+    /// Whether only a reply with an ETag is a success.
+    pub needs_etag: bool,
 }
 
 impl Request<'_> {
     pub fn new(method: Method, url: Url) -> Self {
-        Request { method, url, headers: Vec::new(), body: &[], max_bytes: MAX_BODY_BYTES, secrets: None }
+        Request {
+            method,
+            url,
+            headers: Vec::new(),
+            body: &[],
+            max_bytes: MAX_BODY_BYTES,
+            secrets: None,
+            needs_etag: false,
+        }
     }
 
     pub fn with_header(mut self, name: &'static str, value: &str) -> Self {
@@ -97,7 +107,7 @@ impl Http {
     /// Makes one attempt, and returns the body of a successful reply.
     pub fn send(
         &self,
-        Request { method, url, headers, body, max_bytes, secrets }: Request<'_>,
+        Request { method, url, headers, body, max_bytes, secrets, needs_etag }: Request<'_>,
     ) -> Result<Vec<u8>, S3Error> {
         let failed = |cause: ureq::Error| S3Error::Connection { server: self.route_to(&url), cause: cause.into() };
 
@@ -127,6 +137,9 @@ impl Http {
         // A gateway may have sent its status before it knew the outcome. No object of a backup is such a document.
         if content.len() as u64 <= MAX_BYTES && xml::is_error(&content) {
             return Err(Refusal::read(&content).into_error(response.status()));
+        }
+        if needs_etag && content.trim_ascii().is_empty() && !response.headers().contains_key("etag") {
+            return Err(S3Error::Unconfirmed);
         }
         Ok(content)
     }

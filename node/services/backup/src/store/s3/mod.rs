@@ -116,7 +116,14 @@ impl Prefix {
                 .with_header("x-amz-server-side-encryption", "aws:kms")
                 .with_header("x-amz-server-side-encryption-aws-kms-key-id", key);
         }
-        Request { body, ..request }
+        Request { body, needs_etag: true, ..request }
+    }
+
+    /// S3 confirms an upload with an ETag. A proxy may strip that header, so without it the object is read back.
+    fn send_upload(&self, name: &str, request: &Request<'_>) -> Result<()> {
+        let outcome = self.send(name, request).map(drop);
+        let is_unconfirmed = matches!(outcome, Err(Error::Bucket { cause: S3Error::Unconfirmed, .. }));
+        if is_unconfirmed && self.get(name)?.as_deref() == Some(request.body) { Ok(()) } else { outcome }
     }
 
     fn send(&self, name: &str, request: &Request<'_>) -> Result<Vec<u8>> {
@@ -178,12 +185,12 @@ impl Store for Prefix {
     }
 
     fn put(&self, name: &str, content: &[u8]) -> Result<()> {
-        self.send(name, &self.upload(name, content)).map(drop)
+        self.send_upload(name, &self.upload(name, content))
     }
 
     fn put_new(&self, name: &str, content: &[u8]) -> Result<bool> {
         let is_own = || self.get(name).map(|stored| stored.as_deref() == Some(content));
-        match self.send(name, &self.upload(name, content).with_header("if-none-match", "*")) {
+        match self.send_upload(name, &self.upload(name, content).with_header("if-none-match", "*")) {
             // The object may be from an earlier attempt of this call, whose reply was lost.
             Err(Error::Bucket { cause: S3Error::Refused { status, code, .. }, .. })
                 if status == 412 || code == "PreconditionFailed" =>
@@ -202,7 +209,7 @@ impl Store for Prefix {
                 std::thread::sleep(RIVAL_PAUSE);
                 is_own()
             }
-            reply => reply.map(|_| true),
+            reply => reply.map(|()| true),
         }
     }
 

@@ -66,7 +66,7 @@ impl Server {
 }
 
 fn reply(status: u16, body: &str) -> String {
-    let headers = "connection: close\r\nlocation: /elsewhere\r\nx-amz-bucket-region: eu-west-1";
+    let headers = "connection: close\r\netag: 1\r\nlocation: /elsewhere\r\nx-amz-bucket-region: eu-west-1";
     format!("HTTP/1.1 {status} X\r\n{headers}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }
 
@@ -294,6 +294,14 @@ fn a_change_counts_only_if_its_reply_is_empty() {
 
     let server = Server::start(vec![reply(200, "<html>Sign in</html>")]);
     assert!(matches!(server.store().put("page", b"content"), Err(Error::Bucket { cause: S3Error::Malformed, .. })));
+}
+
+#[test]
+fn an_upload_without_an_etag_counts_only_if_it_can_be_read_back() {
+    let bare = reply(200, "").replace("etag: 1\r\n", "");
+    let server = Server::start(vec![bare.clone(), reply(200, "content"), bare, error(404, "NoSuchKey")]);
+    server.store().put("page", b"content").unwrap();
+    assert!(matches!(server.store().put("page", b"content"), Err(Error::Bucket { cause: S3Error::Unconfirmed, .. })));
 }
 
 fn with_agent(server: &Server, agent: &Server) -> Prefix {
