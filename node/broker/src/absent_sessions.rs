@@ -1,5 +1,6 @@
 //! How full the shares of long-absent MQTT sessions are. The MQTT frontend measures that, and health reports it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,32 +24,34 @@ pub struct ShareUsage {
     pub has_evicted: bool,
 }
 
-/// A [service](crate::Broker::service) with this node's latest measurement.
+/// A [service](crate::Broker::service) with this node's latest measurements, by resource.
 #[derive(Default)]
 pub struct AbsentSessions {
-    fullest: Mutex<Option<(&'static str, u64)>>,
-    last_eviction: Mutex<Option<(&'static str, Instant)>>,
+    percentages: Mutex<BTreeMap<&'static str, u64>>,
+    last_evictions: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
 impl AbsentSessions {
-    /// Records the use of the fullest share.
-    pub fn measured(&self, resource: &'static str, percent: u64) {
-        *self.fullest.lock() = Some((resource, percent));
+    /// Records the use of all shares.
+    pub fn measured(&self, percentages: BTreeMap<&'static str, u64>) {
+        *self.percentages.lock() = percentages;
     }
 
     /// Records that a session did not fit into the share of `resource`.
     pub fn evicted(&self, resource: &'static str) {
-        *self.last_eviction.lock() = Some((resource, Instant::now()));
+        self.last_evictions.lock().insert(resource, Instant::now());
     }
 
-    /// The share to warn of, if any.
-    pub fn warning(&self) -> Option<ShareUsage> {
-        if let Some((resource, at)) = *self.last_eviction.lock()
-            && at.elapsed() < EVICTION_NOTICE
-        {
-            return Some(ShareUsage { resource: resource.to_owned(), percent: 100, has_evicted: true });
-        }
-        let (resource, percent) = self.fullest.lock().filter(|(_, percent)| *percent >= WARNING_PERCENT)?;
-        Some(ShareUsage { resource: resource.to_owned(), percent, has_evicted: false })
+    /// The shares to warn of.
+    pub fn warnings(&self) -> Vec<ShareUsage> {
+        let evictions = self.last_evictions.lock();
+        let usage = |(resource, percent): (&&'static str, &u64)| ShareUsage {
+            resource: (*resource).to_owned(),
+            percent: *percent,
+            has_evicted: evictions.get(resource).is_some_and(|at| at.elapsed() < EVICTION_NOTICE),
+        };
+        let mut shares: Vec<ShareUsage> = self.percentages.lock().iter().map(usage).collect();
+        shares.retain(|share| share.has_evicted || share.percent >= WARNING_PERCENT);
+        shares
     }
 }

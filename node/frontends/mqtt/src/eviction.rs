@@ -130,7 +130,7 @@ impl Mqtt {
         absent
     }
 
-    /// The sessions that do not fit into one of the shares. Also reports the fullest share.
+    /// The sessions that do not fit into one of the shares. Also reports how full each share is.
     async fn beyond_shares(&self, mut absent: Vec<Absent>) -> Vec<Excess> {
         let groups: BTreeSet<GroupId> = absent.iter().flat_map(|session| session.queues.iter().copied()).collect();
         let usage = self.local_usage(&Vec::from_iter(groups)).await;
@@ -138,23 +138,32 @@ impl Mqtt {
             session.queues.iter().filter_map(|group| usage.get(group)).map(part).sum()
         };
 
+        // Each session is charged for whole bodies, although the queues of a broadcast share them. So the stores' size
+        // bounds what the sessions take together.
+        let theirs: u64 = usage.values().map(|queue| queue.disk).sum();
+        let stored = if theirs > 0 { self.stored_bytes().await } else { 0 };
+
         let mut excess = Vec::new();
-        let mut fullest = (0, "");
-        let mut apply = |resource: &'static str, share: u64, cost: &dyn Fn(&Absent) -> u64| {
-            let percent = absent.iter().map(cost).sum::<u64>().saturating_mul(100) / share.max(1);
-            fullest = fullest.max((percent, resource));
-            excess
-                .extend(take_excess(&mut absent, share, cost).into_iter().map(|session| Excess { session, resource }));
+        let mut percentages = BTreeMap::new();
+        let mut apply = |resource: &'static str, share: u64, at_most: u64, cost: &dyn Fn(&Absent) -> u64| {
+            let taken = absent.iter().map(cost).sum::<u64>().min(at_most);
+            let percent: &mut u64 = percentages.entry(resource).or_default();
+            *percent = (*percent).max(taken.saturating_mul(100) / share.max(1));
+            if taken > share {
+                excess.extend(
+                    take_excess(&mut absent, share, cost).into_iter().map(|session| Excess { session, resource }),
+                );
+            }
         };
 
         // The share follows the free space and not the volume's size, or other files could leave too little for it.
         let resources = self.broker.alarms().stats();
         if let Some(free) = resources.disk_free {
-            let theirs: u64 = usage.values().map(|queue| queue.disk).sum();
-            apply("disk", free.saturating_add(theirs) / SPACE_DIVISOR, &|session| sum(session, |queue| queue.disk));
+            let share = free.saturating_add(theirs.min(stored)) / SPACE_DIVISOR;
+            apply("disk", share, stored, &|session| sum(session, |queue| queue.disk));
         }
         let memory = |session: &Absent| SESSION_MEMORY + sum(session, |queue| queue.memory);
-        apply("memory", resources.memory_limit / SPACE_DIVISOR, &memory);
+        apply("memory", resources.memory_limit / SPACE_DIVISOR, u64::MAX, &memory);
 
         // A virtual host's limit also bounds the number of its sessions, so a session without queues counts as one.
         let view = self.broker.metadata().projections().load();
@@ -162,15 +171,22 @@ impl Mqtt {
             if let Some(limit) = vhost.max_queues.and_then(|limit| u64::try_from(limit).ok()) {
                 let is_here = |session: &Absent| session.record.vhost == *vhost.name;
                 let queues = |session: &Absent| if is_here(session) { session.queues.len().max(1) as u64 } else { 0 };
-                apply("max-queues", limit / QUEUES_DIVISOR, &queues);
+                apply("max-queues", limit / QUEUES_DIVISOR, u64::MAX, &queues);
             }
         }
         if let Some(limit) = self.broker.config().limits.queues {
-            apply("cluster_queue_limit", limit as u64 / QUEUES_DIVISOR, &|session| session.queues.len() as u64);
+            apply("cluster_queue_limit", limit as u64 / QUEUES_DIVISOR, u64::MAX, &|session| {
+                session.queues.len() as u64
+            });
         }
-        let (percent, resource) = fullest;
-        self.broker.service::<AbsentSessions>().measured(resource, percent);
+        self.broker.service::<AbsentSessions>().measured(percentages);
         excess
+    }
+
+    /// The disk space of all classic and quorum queues on this node.
+    async fn stored_bytes(&self) -> u64 {
+        let [_metadata, queues] = self.broker.store_stats().await;
+        queues.disk_bytes + self.broker.classic().store_stats().disk_bytes
     }
 
     /// The usage of those queues that this node has, or has a replica of.

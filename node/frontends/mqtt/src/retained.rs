@@ -159,13 +159,15 @@ impl Mqtt {
             && (Some(size) <= old_size || others.bytes + size <= self.settings.max_retained_bytes);
         let is_admitted = fits || message.body().is_empty();
         if !is_admitted && self.warnings.retained_limit.is_due() {
+            let reason = if size > MAX_PAYLOAD { "it is over 1 MiB" } else { "mqtt.retained_message_store is full" };
             tracing::warn!(
                 vhost,
                 key = message.routing_key_str(),
                 size,
                 usage.messages = others.messages,
                 usage.bytes = others.bytes,
-                "message not retained: it is over 1 MiB, or mqtt.retained_message_store is full"
+                reason,
+                "message not retained"
             );
         }
         is_admitted

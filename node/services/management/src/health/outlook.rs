@@ -39,8 +39,8 @@ pub(crate) struct Outlook {
     pub needs_previous_secret: bool,
     /// The files with a certificate that expires soon, each with the earliest end in RFC 3339 form.
     pub expiring: BTreeMap<String, String>,
-    /// The share of long-absent MQTT sessions that is nearly full.
-    pub absent_sessions: Option<ShareUsage>,
+    /// The shares of long-absent MQTT sessions that are nearly full.
+    pub absent_sessions: Vec<ShareUsage>,
 }
 
 impl Outlook {
@@ -53,7 +53,7 @@ impl Outlook {
             accepts_previous_secret: broker.config().accepted_previous_secret().is_some(),
             needs_previous_secret: broker.parameters().uri_cipher().uses_previous(),
             expiring: certificates.into_iter().map(|certificate| (certificate.file, certificate.expires_on)).collect(),
-            absent_sessions: broker.service::<AbsentSessions>().warning(),
+            absent_sessions: broker.service::<AbsentSessions>().warnings(),
         }
     }
 }
@@ -118,11 +118,21 @@ fn differences(nodes: &[(&str, &Outlook)]) -> Vec<Finding> {
     differing.collect()
 }
 
-/// One finding for all nodes, since they often fill together. It describes the worst of them.
-fn absent_sessions(nodes: &[(&str, &Outlook)]) -> Option<Finding> {
-    let shares = || nodes.iter().filter_map(|(name, outlook)| Some((*name, outlook.absent_sessions.as_ref()?)));
-    let (name, ShareUsage { resource, percent, has_evicted }) =
-        shares().max_by_key(|(_, share)| (share.has_evicted, share.percent))?;
+/// One finding for each resource, since the nodes often fill together.
+fn absent_sessions(nodes: &[(&str, &Outlook)]) -> Vec<Finding> {
+    let mut by_resource: BTreeMap<&str, Vec<(&str, &ShareUsage)>> = BTreeMap::new();
+    for &(name, outlook) in nodes {
+        for share in &outlook.absent_sessions {
+            by_resource.entry(&share.resource).or_default().push((name, share));
+        }
+    }
+    by_resource.values().filter_map(|shares| full_share(shares)).collect()
+}
+
+/// Describes the worst of the nodes.
+fn full_share(shares: &[(&str, &ShareUsage)]) -> Option<Finding> {
+    let (name, worst) = *shares.iter().max_by_key(|(_, share)| (share.has_evicted, share.percent))?;
+    let ShareUsage { resource, percent, has_evicted } = worst;
 
     let reason = if *has_evicted {
         format!(
@@ -135,7 +145,7 @@ fn absent_sessions(nodes: &[(&str, &Outlook)]) -> Option<Finding> {
     };
     let remedy = "Make room, or set mqtt.max_session_expiry_interval_seconds if clients abandon their sessions. Their queues have no consumers:";
     let command = "warren ctl list_queues -p VHOST name messages consumers".to_owned();
-    let names: Vec<&str> = shares().map(|(name, _)| name).collect();
+    let names: Vec<&str> = shares.iter().map(|(name, _)| *name).collect();
     Some(finding(Problem::AbsentSessions, &names, reason, remedy, command))
 }
 
