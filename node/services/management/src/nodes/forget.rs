@@ -235,8 +235,10 @@ pub async fn sees(broker: &Broker, name: &str) -> bool {
 
 async fn checked_leader(broker: &Broker, name: &str) -> Result<NodeId> {
     // `check_forgettable` also compares the legacy tables, so `check_not_diverged` sees even a very recent divergence.
-    broker.node_removal().check_forgettable(name).await?;
+    // That is reported first, since the advice to stop the node would not make the removal pass.
+    let forgettable = broker.node_removal().check_forgettable(name).await;
     check_not_diverged(broker)?;
+    forgettable?;
     Ok(broker.metadata().leader().ok_or(ForgetError::NoMajority)?)
 }
 
