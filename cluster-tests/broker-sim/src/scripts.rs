@@ -196,6 +196,8 @@ pub enum Script {
     SlowRequester,
     /// A backlog of closed channels waits for an alarm, and its node refuses a drain
     DrainBesideBacklog,
+    /// A node refuses a drain while a client is held behind its publishes for a restarting node
+    DrainBesideHeldClient,
     /// A consumer's timeout does not run while the broker holds back its acknowledgements
     HeldWorker,
     /// A large message for a queue without a majority holds up no other, even beside a silent QoS 0 subscriber
@@ -332,6 +334,7 @@ impl Script {
             Script::SensorsWithoutMajority => leavers::scripts::sensors_without_majority(&world).await,
             Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
             Script::DrainBesideBacklog => leavers::pressure::drain_beside_backlog(&world).await,
+            Script::DrainBesideHeldClient => leavers::pressure::drain_beside_held_client(&world).await,
             Script::HeldWorker => leavers::pressure::held_worker(&world).await,
             Script::LargeBesideMinority => crate::bounds::loads::beside_minority(&world).await,
             Script::SlowRequester => crate::bounds::replies::slow_requester(&world).await,

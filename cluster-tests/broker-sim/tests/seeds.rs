@@ -535,6 +535,7 @@ fn a_close_does_not_wait_for_a_silent_qos_0_subscriber() {
 #[test]
 fn a_backlog_obeys_alarms_and_outlasts_a_drain() {
     passes("run 1 --script drain-beside-backlog");
+    passes("run 1 --script drain-beside-held-client");
 }
 
 #[test]

@@ -267,7 +267,7 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
     }
     let checked = async {
         check(state).await?;
-        warren_management::maintenance::await_backlogs(broker, "A restart would lose them").await
+        warren_management::maintenance::await_publishes(broker, "A restart would lose them").await
     };
     if let Err(error) = checked.await {
         broker.maintenance().withdraw_stop();

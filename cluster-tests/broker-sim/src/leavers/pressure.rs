@@ -7,8 +7,9 @@ use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::BasicQos;
 
 use super::{UPLOADS, fill, scripts};
-use crate::clients::Queue;
 use crate::clients::receiver::Mode;
+use crate::clients::sender::publish;
+use crate::clients::{Queue, connect_without_heartbeats};
 use crate::faults::Fault;
 use crate::grey::scripts::inject;
 use crate::node::Status;
@@ -34,13 +35,38 @@ async fn await_alarm(world: &World, is_set: bool) -> Attempt {
     Ok(())
 }
 
-/// A node keeps its backlog while the queue's node is away and then during an alarm. A drain refuses in both cases.
-pub async fn drain_beside_backlog(world: &World) -> Attempt {
+/// Stops the node of the uploads as for a planned restart.
+async fn restart_uploads(world: &World, lasts_ms: u64) -> Attempt {
     Queue::new(UPLOADS, QueueKind::Classic, 1).declare_at(AWAY).await?;
     fill(HOLDER, &Queue::new(JOBS, QueueKind::Quorum, 3), RESULTS).await?;
     world.nodes[AWAY].borrow().broker().ok_or("the node is down")?.0.maintenance().expect_back();
-    inject(world, Fault::Stop, AWAY, 35_000).await;
+    inject(world, Fault::Stop, AWAY, lasts_ms).await;
     sleep(Duration::from_secs(5)).await;
+    Ok(())
+}
+
+/// A drain refuses to close a client whose further publishes wait behind those for a restarting node.
+pub async fn drain_beside_held_client(world: &World) -> Attempt {
+    const UPLOAD_COUNT: u64 = 25;
+    restart_uploads(world, 25_000).await?;
+
+    // This client stays connected, with more than its node takes for an absent queue.
+    let mut steady = connect_without_heartbeats(HOLDER).await?;
+    (0..UPLOAD_COUNT).for_each(|_| publish(&mut steady, "", UPLOADS, &vec![0; 100_000].into()));
+    assert!(timeout(Duration::from_secs(1), steady.call(BasicQos::default())).await.is_err(), "it was not held");
+    let refusal = drain(world, HOLDER).await.err().ok_or("the node was drained with a held client")?.to_string();
+    assert!(refusal.contains("wait for an unavailable queue"), "{refusal}");
+    assert_eq!(world.nodes[HOLDER].borrow().status(), Status::Ready);
+
+    steady.call(BasicQos::default()).await?;
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(world.queue_stats(UPLOADS).await?.ready, UPLOAD_COUNT);
+    Ok(())
+}
+
+/// A node keeps its backlog while the queue's node is away and then during an alarm. A drain refuses in both cases.
+pub async fn drain_beside_backlog(world: &World) -> Attempt {
+    restart_uploads(world, 35_000).await?;
     for _ in 0..RESULTS {
         scripts::work(HOLDER, Mode::Get, 100).await?.close().await;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::Instant;
 use warren_broker::events::EventKind;
-use warren_broker::{Broker, CloseReason};
+use warren_broker::{Broker, CloseReason, HoldReason};
 use warren_proto::table::FieldTable;
 
 use crate::{Actor, Code, Error, Process, ProcessFuture, Result};
@@ -65,7 +65,7 @@ pub struct Drained {
     pub kept: usize,
     /// Connections that did not close in time.
     pub connections: usize,
-    /// Names the queues whose leaders stayed.
+    /// Names the queues whose leaders stayed, and counts the blocked connections that were closed.
     pub warnings: Vec<String>,
 }
 
@@ -82,7 +82,7 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
 
     // An operator's drain is refused before it has changed anything. A stop hook's node stops anyway.
     if broker.maintenance().stopping_since().is_none() {
-        await_backlogs(broker, "The node was not drained").await?;
+        await_publishes(broker, "The node was not drained").await?;
     }
 
     let mut drained = broker.maintenance().drained().lock().await;
@@ -91,6 +91,7 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
     // Wait for shovels and federation links, which stop by themselves, before closing client connections. Those that
     // are connected to this node still need their confirms.
     await_closed(|| broker.parameters().extension().is_none_or(|extension| extension.worker_states().is_empty())).await;
+    let blocked = count_held(broker, HoldReason::blocks);
     let staying = shut_out_clients(process, broker).await?;
     *drained = true;
     drop(drained);
@@ -100,22 +101,59 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
     // The connections that have just closed may have left more.
     await_backlogs(broker, "The node is in maintenance mode, but must not be stopped yet").await?;
     tracing::info!(moved = leaders.moved, kept = leaders.kept, connections, "node drained");
-    Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections, warnings: name_kept(broker) })
+
+    let mut warnings = name_kept(broker);
+    if blocked > 0 {
+        tracing::warn!(connections = blocked, "closed blocked connections; their waiting publishes were not taken");
+        warnings.push(format!(
+            "an alarm or a quota had blocked {blocked} of the closed connections: their waiting publishes were not taken"
+        ));
+    }
+    Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections, warnings })
+}
+
+/// The number of connections whose publishes wait for a reason that `matches`.
+fn count_held(broker: &Broker, matches: fn(HoldReason) -> bool) -> usize {
+    broker.connections().list().iter().filter(|connection| connection.hold_reason().is_some_and(matches)).count()
+}
+
+/// Waits while clients are held behind publishes for an absent node. Closing them would discard the rest of their input.
+async fn await_held_clients(broker: &Broker, consequence: &str) -> Result<()> {
+    let deadline = Instant::now() + BACKLOG_PATIENCE;
+    while broker.sessions().budget().held_publishes.used() > 0
+        && count_held(broker, |reason| reason == HoldReason::Queues) > 0
+    {
+        if Instant::now() >= deadline {
+            let cause = "clients of this node have sent publishes that wait for an unavailable queue";
+            return Err(refusal(cause, consequence));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn refusal(cause: &str, consequence: &str) -> Error {
+    Error::new(Code::Unavailable, format!("{cause}. {consequence}: try again once that has ended"))
+}
+
+/// Waits until closing the node's clients and stopping it would lose no publish for an absent node. If it still would,
+/// the error ends with `consequence`.
+pub async fn await_publishes(broker: &Broker, consequence: &str) -> Result<()> {
+    await_held_clients(broker, consequence).await?;
+    await_backlogs(broker, consequence).await
 }
 
 /// Waits until the node holds the only copy of no publish from a closed channel. If it keeps one, the error ends with
 /// `consequence`.
-pub async fn await_backlogs(broker: &Broker, consequence: &str) -> Result<()> {
+async fn await_backlogs(broker: &Broker, consequence: &str) -> Result<()> {
     let left = broker.router().await_backlogs(BACKLOG_PATIENCE).await;
     let Some((queue, obstacle)) = left.iter().find_map(|kept| Some((&kept.queue, kept.obstacle.as_ref()?))) else {
         return Ok(());
     };
-    let message = format!(
-        "this node holds the only copy of publishes for queue '{}' in vhost '{}', and {obstacle}. {consequence}: try \
-         again once that has ended",
-        queue.name, queue.vhost
-    );
-    Err(Error::new(Code::Unavailable, message))
+    let (name, vhost) = (&queue.name, &queue.vhost);
+    let cause =
+        format!("this node holds the only copy of publishes for queue '{name}' in vhost '{vhost}', and {obstacle}");
+    Err(refusal(&cause, consequence))
 }
 
 /// Stores the node's maintenance mode. If the node has announced its stop, a failed write is ignored: the last nodes of
