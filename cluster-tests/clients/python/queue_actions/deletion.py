@@ -42,7 +42,8 @@ def test_a_queue_expires_only_without_protection(case: Case) -> None:
         case.queue(kind, 2, queue_type=kind, expires=100)
     case.queue("witness", expires=1000)
     becomes(lambda: sorted(case.queues()), KINDS)
-    ctl(case, "clear_policy", "keep")
+    ctl(case, "clear_policy", "keep", fails="deleted with its messages if left unused")
+    ctl(case, "clear_policy", "keep", "--force")
     for kind in KINDS:
         await_log(case, DELETED, f"queue={kind}", "messages=2", "cause=expired")
 
