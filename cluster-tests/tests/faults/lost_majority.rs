@@ -122,7 +122,7 @@ fn nodes_that_return_after_a_forced_recovery_stop_and_keep_their_data() {
     assert!(said.contains("w2@localhost is left behind") && !said.contains("start_app"), "{said}");
 
     // The survivor no longer dials the third node, which learns of the recovery from being refused.
-    cluster[0].ctl_ok(&["forget_cluster_node", "w3@localhost"]);
+    cluster[0].ctl_ok(&["forget_cluster_node", "w3@localhost", "--force"]);
     let is_fenced = |node: &mut Node| {
         let (status, log) = node.refused_start(SOON);
         assert!(status == Some(78) && log.contains("warren messages salvage"), "{status:?}: {log}");
