@@ -21,6 +21,7 @@ def test_a_star_finds_retained_messages(case: Case) -> None:
     for topic in ["a/b", "a/b*", "a/b/c"]:
         client.publish(topic, retain=True)
     equal([retained(client, name) for name in ["a/*", "a/b*"]], [["a/b", "a/b*"], ["a/b*"]])
+    equal(retained(case.paho(), "a.*.c"), ["a/b/c"])
 
 
 def test_no_local_applies_to_a_star(case: Case) -> None:

@@ -61,7 +61,9 @@ impl Filter {
 
     /// Whether its subscriber is to get a message.
     pub fn matches(&self, keys: Keys<'_>, settings: &Settings) -> bool {
-        if let (Some(pattern), Some(key)) = (&self.exact, keys.exact) {
+        if let (Some(pattern), Some(key)) = (&self.exact, keys.exact)
+            && !settings.is_binding_key(self)
+        {
             return topic::matches(&settings.standard_pattern(pattern), key);
         }
         let pattern = settings.standard_pattern(&self.pattern);

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use crate::filter::Filter;
 use crate::service::Mqtt;
 use crate::settings::Settings;
 
@@ -13,6 +14,11 @@ fn has_star_level(pattern: &str) -> bool {
 }
 
 impl Settings {
+    /// Whether a filter such as `a.*.c` is meant as a binding key, and so keeps dots as separators.
+    pub(crate) fn is_binding_key(&self, filter: &Filter) -> bool {
+        self.star_is_wildcard && filter.dotted().is_some() && has_star_level(&filter.pattern)
+    }
+
     /// A subscription's pattern with only the wildcards of MQTT.
     pub(crate) fn standard_pattern<'a>(&self, pattern: &'a str) -> Cow<'a, str> {
         if !self.star_is_wildcard || !has_star_level(pattern) {

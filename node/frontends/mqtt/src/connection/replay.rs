@@ -74,11 +74,11 @@ impl Connection {
 
         // A message is under its exact key, or under its routing key if an earlier release stored it. A filter with dots
         // has a pattern for each, and each search takes only its own kind, so that no message is found twice.
-        let searches = match current.dotted() {
+        let settings = &self.mqtt.settings;
+        let searches = match current.dotted().filter(|_| !settings.is_binding_key(current)) {
             Some(exact) => vec![(exact, Some(true)), (&*current.pattern, Some(false))],
             None => vec![(&*current.pattern, None)],
         };
-        let settings = &self.mqtt.settings;
         let tree = self.mqtt.broker.metadata().tree();
         for (pattern, wants_exact) in searches {
             retained::search(&tree, &self.caller.vhost, &settings.standard_pattern(pattern), |stored, message| {
