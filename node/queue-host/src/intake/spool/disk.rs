@@ -156,6 +156,8 @@ impl SpoolFile {
                 let vhost_bytes = self.disk().bytes.load(Relaxed);
                 let content = self.owner.content;
                 tracing::warn!(vhost, vhost_bytes, path = %self.path.display(), %error, "{content} waits for disk");
+                // Those who wait for a slow disk may not have to wait for one that refuses.
+                (self.owner.wake)();
             }
             sleep(ROOM_POLL).await;
         }

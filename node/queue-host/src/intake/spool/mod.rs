@@ -47,7 +47,7 @@ pub struct SpoolOwner {
     pub disk_margin: u64,
     /// What log lines call the records, such as "transaction".
     pub content: &'static str,
-    /// Called when [`Spool::flush`] or [`Spool::pop`] can go on.
+    /// Called when [`Spool::flush`] or [`Spool::pop`] can go on, and when the disk begins to refuse a write.
     pub wake: Box<dyn Fn() + Send + Sync>,
 }
 
