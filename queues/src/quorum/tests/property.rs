@@ -190,7 +190,9 @@ impl Run {
         assert_eq!(listed, self.model.listed(), "{command:?}");
         let mut inventory: Vec<_> = queue.inventory().map(|listed| (listed.id, listed.size)).collect();
         inventory.sort_unstable();
-        assert!(queue.live_messages().map(|(reference, size)| (reference.0, size)).eq(inventory));
+        let annotations = self.model.annotation_commands();
+        let messages = queue.live_messages().filter(|(reference, _)| !annotations.contains(reference));
+        assert!(messages.map(|(reference, size)| (reference.0, size)).eq(inventory));
         let ranges = queue.live();
         assert!(ranges.windows(2).all(|pair| *pair[0].end() + 1 < *pair[1].start()));
         assert_eq!(ranges.into_iter().flatten().collect::<BTreeSet<_>>(), self.model.live(), "{command:?}");

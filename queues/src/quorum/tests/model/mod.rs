@@ -22,7 +22,8 @@ pub(super) struct Msg {
     /// Its latest deliveries in a row that ended with their consumer.
     crashes: u32,
     expiry: Option<u64>,
-    annotations: BTreeMap<Bytes, Bytes>,
+    /// Each value, and from version 10 the command in which it stays.
+    annotations: BTreeMap<Bytes, (Option<Reference>, Bytes)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -235,7 +236,9 @@ impl Model {
             }
             Command::Modify(modify) => {
                 for mut msg in self.settled(&modify.consumer, &modify.ids) {
-                    msg.annotations.extend(modify.annotations.iter().cloned());
+                    let command = (self.version >= MV10).then_some(self.applying);
+                    let notes = modify.annotations.iter().cloned();
+                    msg.annotations.extend(notes.map(|(name, value)| (name, (command, value))));
                     match modify.undeliverable_here {
                         true => self.reject(msg, modify.failed),
                         false => self.requeue(msg, modify.failed, modify.deliver_at_ms.filter(|_| self.mv2())),

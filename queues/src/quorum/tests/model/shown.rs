@@ -4,13 +4,20 @@ use super::*;
 
 /// A message as it is handed out.
 pub(super) fn shown(id: u64, msg: &Msg) -> Delivered {
+    let mut notes = Vec::from_iter(&msg.annotations);
+    notes.sort_by_key(|(_, (command, _))| *command);
+    let mut annotations = crate::annotations::Annotations::default();
+    for (name, (command, value)) in notes {
+        annotations.extend(&[(name.clone(), value.clone())], *command);
+    }
+
     Delivered {
         msg_id: id,
         reference: msg.reference,
         acquired_count: msg.acquired,
         delivery_count: msg.carried + msg.failed,
         size: msg.size,
-        annotations: (!msg.annotations.is_empty()).then(|| msg.annotations.clone().into()),
+        annotations: (!msg.annotations.is_empty()).then_some(annotations),
     }
 }
 
@@ -32,11 +39,19 @@ impl Model {
         self.ready.iter().map(|(_, msg)| msg).chain(&self.returns)
     }
 
-    /// Log indexes of all messages.
-    pub fn live(&self) -> BTreeSet<u64> {
+    fn all(&self) -> impl Iterator<Item = &Msg> {
         let delayed = self.delayed.iter().map(|(_, msg)| msg);
-        let all = self.handed_out_next().chain(delayed).chain(self.held()).chain(self.dead());
-        all.map(|msg| msg.reference.index()).collect()
+        self.handed_out_next().chain(delayed).chain(self.held()).chain(self.dead())
+    }
+
+    /// The commands that hold the values of annotations.
+    pub fn annotation_commands(&self) -> BTreeSet<Reference> {
+        self.all().flat_map(|msg| msg.annotations.values()).filter_map(|(command, _)| *command).collect()
+    }
+
+    /// Log indexes of all messages and of their annotations.
+    pub fn live(&self) -> BTreeSet<u64> {
+        self.all().map(|msg| msg.reference).chain(self.annotation_commands()).map(Reference::index).collect()
     }
 
     pub fn sessions(&self) -> Vec<SessionRef> {
