@@ -91,6 +91,7 @@ pub async fn beside_minority(world: &World) -> Attempt {
     let mut uploader = connect_without_heartbeats(ALONE).await?;
     sender::publish(&mut uploader, "", IMAGES, &vec![0; LARGE + 1_000].into());
     let _ = timeout(Duration::from_secs(1), uploader.call(BasicQos::default())).await;
+    sleep(Duration::from_secs(1)).await;
     let (broker, _) = world.nodes[ALONE].borrow().broker().ok_or("the node is down")?;
     assert!(broker.sessions().budget().intake.has_paused(), "the upload does not wait");
 
