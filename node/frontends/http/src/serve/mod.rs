@@ -22,7 +22,7 @@ use warren_net::{Handler, Socket};
 
 /// Bytes of a request's line and headers. OAuth 2 tokens can take tens of kilobytes.
 const MAX_HEAD: usize = 128 << 10;
-/// An HTTP/1.1 connection is closed after a request with a larger body.
+/// An HTTP/1.1 connection is closed after a successful request with a larger body.
 const MAX_KEEP_ALIVE_BODY: u64 = 32 << 10;
 /// The application protocols that a TLS listener of [`serve`] offers.
 pub const ALPN: &[&str] = &["h2", "http/1.1", "http/1.0"];
@@ -94,7 +94,8 @@ async fn serve_http1(io: Io, peer: Peer, router: Router, idle_timeout: Duration)
         let response = router.clone().oneshot(request);
         async move {
             let Ok(mut response) = response.await;
-            if is_large {
+            // A refusal keeps the connection, so that a client that is still sending can read it.
+            if is_large && response.status().is_success() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             Ok::<_, std::convert::Infallible>(response)
