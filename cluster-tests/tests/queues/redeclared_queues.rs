@@ -21,7 +21,7 @@ async fn leader_and_follower(cluster: &Cluster) -> (&Node, &Node) {
     panic!("the metadata has no leader");
 }
 
-/// Sets what the node does before it writes to its logs. It applies no change of the metadata that it has not written.
+/// Sets what the node does before it writes to its logs. While it pauses, its metadata may lag.
 async fn before_writing(node: &Node, action: &str) {
     let request = FailpointRequest { name: "wal.append".to_owned(), action: action.to_owned() };
     service(node).await.failpoint(request).await.unwrap();
@@ -110,8 +110,8 @@ async fn a_successor_of_another_name_gets_messages_in_order(current: &Node, lagg
     let mut confirms = Vec::new();
     let mut publish = async |number: u8| {
         let body = [number];
-        let sent =
-            publisher.basic_publish("amq.fanout".into(), "".into(), Default::default(), &body, Default::default());
+        let mandatory = BasicPublishOptions { mandatory: true, ..Default::default() };
+        let sent = publisher.basic_publish("amq.fanout".into(), "".into(), mandatory, &body, Default::default());
         confirms.push(sent.await.unwrap());
         publisher.basic_qos(1, Default::default()).await.unwrap();
     };
@@ -121,12 +121,14 @@ async fn a_successor_of_another_name_gets_messages_in_order(current: &Node, lagg
             publish(number).await;
         }
     });
+    // Any message is returned if its node has applied the delete and not yet the bind. All others must arrive.
+    let mut returns = 0;
     for confirm in confirms {
-        assert!(outcome(confirm).await.is_ack());
+        let Confirmation::Ack(returned) = outcome(confirm).await else { panic!("a publish was rejected") };
+        returns += usize::from(returned.is_some());
     }
-    // Some may have had no route, between the delete and the bind.
     let numbers: Vec<u8> = amqp::drain(&admin, "green").await.unwrap().iter().map(|body| body[0]).collect();
-    assert!(numbers.first() == Some(&0) && numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
+    assert!(numbers.len() + returns == 256 && numbers.is_sorted_by(|a, b| a < b), "{returns} returned, {numbers:?}");
 }
 
 async fn a_resumed_node_confirms_nothing_into_its_deleted_queue(other: &Node, home: &Node) {
