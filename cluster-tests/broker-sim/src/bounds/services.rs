@@ -1,4 +1,4 @@
-//! Clients that fill the accounts of atomic commits, refusals, deduplication keys and listings.
+//! Clients that put load on the accounts of atomic commits, refusals, deduplication keys and listings.
 
 use std::rc::Rc;
 use std::time::Duration;

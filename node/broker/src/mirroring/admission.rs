@@ -86,7 +86,7 @@ struct Survey {
     warned_at: Option<Instant>,
 }
 
-/// Holds room for a queue's copies until it is dropped.
+/// A reservation of room for a queue's new replicas. Dropping the claim frees that room.
 pub(super) struct Claim<'a> {
     admissions: &'a Admissions,
     group: GroupId,

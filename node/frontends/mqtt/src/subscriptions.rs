@@ -13,7 +13,8 @@ use crate::filter::{Filter, Keys};
 const OPTIONS: &str = "x-mqtt-subscription-opts";
 /// The binding argument for a pattern with a literal `*`, which its binding key cannot tell from `+`.
 const PATTERN: &str = "x-mqtt-pattern";
-/// The binding argument for the exact pattern, unless that goes without saying.
+/// The binding argument for a subscription's exact pattern. A session with exact filters stores it only for a filter
+/// with a dot.
 const EXACT_PATTERN: &str = "x-mqtt-exact-pattern";
 
 /// One of the two queues of a session.

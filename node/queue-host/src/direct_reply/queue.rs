@@ -111,7 +111,7 @@ impl ReplyQueue {
         self.changed.notify_one();
     }
 
-    /// Lets the connection have `limit` replies in all, for a requester that grants credit.
+    /// Applies a requester's credit. `limit` is the total number of replies that may be delivered since the start.
     pub(super) fn set_limit(&self, limit: u64) {
         self.state.lock().limit = limit;
         self.changed.notify_one();

@@ -259,7 +259,7 @@ impl Broker {
             (applied, is_news)
         });
 
-        // A node whose files have not changed may have older ones than the cluster's record is of.
+        // Only changed files may replace the cluster's record: another node may have applied newer files meanwhile.
         let is_due = of_cluster.as_ref().is_none_or(|known| is_news && *known != applied);
         if is_due && self.feature_flags().has(Release::V0_10) {
             record::store_in_cluster(&self.metadata, &applied).await?;

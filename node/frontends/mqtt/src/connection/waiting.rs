@@ -65,7 +65,8 @@ impl Connection {
         client.serve_during(publisher.ask_backend(), Instant::now(), OnHangup::Keep).await;
     }
 
-    /// Waits until the node can keep the latest publish. Acknowledgements wait behind it, since it may be their result.
+    /// Waits until the node can keep the latest publish. Later acknowledgements wait too, because the publish may be the
+    /// result of the jobs that they acknowledge.
     pub(super) async fn await_room(&mut self) {
         let Connection { transport, read_ahead, pacing, is_greeted, gate, .. } = self;
         gate.show(Some(HoldReason::Queues));

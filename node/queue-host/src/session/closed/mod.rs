@@ -108,7 +108,7 @@ struct BacklogHandle {
     target: Arc<QueueTarget>,
     /// Whether the disk refuses the backlog's publishes.
     is_refused: bool,
-    /// Whether the backlog has had more than copies for QoS 0 subscribers, which may be dropped.
+    /// Whether the backlog has had a publish that must not be dropped. Only copies for QoS 0 subscribers may be.
     must_arrive: bool,
 }
 

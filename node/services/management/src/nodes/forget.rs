@@ -208,7 +208,7 @@ async fn remove_on_leader(
     timeout: Duration,
     progress: &Progress,
 ) -> Result<()> {
-    // The check of the leader makes this node's metadata current, so the plan has all of the node's queues.
+    // `checked_leader` brings the local metadata up to date, so the plan has every queue of the node being removed.
     let leader = checked_leader(broker, name).await?;
     check_plan(&plan_of(broker, name), name, last)?;
     match leader {

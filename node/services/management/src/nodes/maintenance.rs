@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a stop hook's drain waits for the metadata. It is longer than an election takes.
 const STOP_HOOK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a drain waits for publishes of closed channels that are not being sent.
+/// How long a drain waits for held clients, and for publishes of closed channels that are not being sent.
 const BACKLOG_PATIENCE: Duration = Duration::from_secs(10);
 /// Queues that a drain names as still led by the node.
 const MAX_NAMED: usize = 100;
@@ -143,8 +143,8 @@ pub async fn await_publishes(broker: &Broker, consequence: &str) -> Result<()> {
     await_backlogs(broker, consequence).await
 }
 
-/// Waits until the node holds the only copy of no publish from a closed channel. If it keeps one, the error ends with
-/// `consequence`.
+/// Waits until the publishes of closed channels have reached their queues. If an obstacle keeps a publish here, returns
+/// an error that names the obstacle and the `consequence`.
 async fn await_backlogs(broker: &Broker, consequence: &str) -> Result<()> {
     let left = broker.router().await_backlogs(BACKLOG_PATIENCE).await;
     let Some((queue, obstacle)) = left.iter().find_map(|kept| Some((&kept.queue, kept.obstacle.as_ref()?))) else {
