@@ -343,9 +343,7 @@ impl Story {
             to: Some(TARGET.to_owned()),
             count: None,
             rate: None,
-            reason: None,
-            origin: None,
-            headers: None,
+            conditions: Default::default(),
             dry_run: false,
         };
         let start = self.world.operate(HOME, |broker| async move {

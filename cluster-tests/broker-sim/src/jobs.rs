@@ -64,9 +64,7 @@ async fn start(world: &World, source: &'static str) -> Attempt<Job> {
         to: Some(TARGET.to_owned()),
         count: None,
         rate: Some(RATE),
-        reason: None,
-        origin: None,
-        headers: None,
+        conditions: Default::default(),
         dry_run: false,
     };
     world

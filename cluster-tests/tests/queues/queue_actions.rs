@@ -38,6 +38,18 @@ fn selected_messages_are_redriven_moved_and_deleted() {
 }
 
 #[test]
+fn messages_are_found_moved_and_deleted_by_their_ids() {
+    let (cluster, claim) = start();
+    pass(&cluster, &claim, &[0, 1, 2], "ids");
+}
+
+#[test]
+fn ids_select_nothing_while_a_node_may_be_too_old_for_them() {
+    let cluster = Setup::new().http().line("feature_flags.forced_on_init = -warren_0.10.0").start(1);
+    pass(&cluster, &PortBlock::new(), &[0], "previous_release");
+}
+
+#[test]
 fn queues_are_paused_and_protected_and_their_deletions_are_logged() {
     let (cluster, claim) = start();
     pass(&cluster, &claim, &[0, 1, 2], "pause,deletion");

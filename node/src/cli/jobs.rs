@@ -36,10 +36,21 @@ fn spec(call: &Call, action: Action) -> Result<Value, Error> {
             return Err(invalid("header", "given once for each name"));
         }
     }
-    Ok(json!({
+    let mut spec = json!({
         "action": action, "to": option("to"), "count": number("count")?, "rate": number("rate")?,
         "reason": option("reason"), "origin": option("origin"), "headers": headers, "dry_run": call.globals.dry_run,
-    }))
+    });
+
+    // Leave absent ids out, since a node refuses a field that it does not know.
+    for (name, field) in [("message-id", "message_id"), ("correlation-id", "correlation_id")] {
+        match option(name) {
+            Some("") => return Err(invalid(name, "an id, not an empty string")),
+            Some(ids) if ids.contains('\0') => return Err(invalid(name, "given only once")),
+            Some(id) => spec[field] = id.into(),
+            None => {}
+        }
+    }
+    Ok(spec)
 }
 
 async fn ask(call: &Call, command: &str, name: &str, value: &str) -> Result<Job, Exit> {
@@ -83,6 +94,9 @@ fn report(call: &Call, job: &Job) -> Exit {
         _ if call.formatter().is_for_programs() => print(&format::document(call.formatter(), &json!(job))),
         State::Running => say!("Started job {}", job.id),
         _ => say!("{verb} {} of {} messages", job.processed, job.total),
+    }
+    if let Some(held) = job.messages_unacknowledged {
+        complain!("Consumers hold {held} of the queue's messages. A job skips those, and an export includes them.");
     }
     for (reason, count) in &job.skip_reasons {
         complain!("Skipped {count}: {reason}");

@@ -71,9 +71,7 @@ pub async fn start_move(world: Rc<World>, queue: &'static str, count: u64) -> At
         to: Some("target".to_owned()),
         count: Some(count),
         rate: None,
-        reason: None,
-        origin: None,
-        headers: None,
+        conditions: Default::default(),
         dry_run: false,
     };
     let start = world.operate(0, move |broker| async move {

@@ -50,8 +50,7 @@ async fn run_jobs(world: Rc<World>, name: String, action: Action, to: Option<Str
             Phase::Drain => (None, None),
             _ => (world.pick(&[None, None, Some(7)]), world.pick(&[None, Some(10), Some(50)])),
         };
-        let spec =
-            Spec { action, to: to.clone(), count, rate, reason: None, origin: None, headers: None, dry_run: false };
+        let spec = Spec { action, to: to.clone(), count, rate, conditions: Default::default(), dry_run: false };
         let queue = name.clone();
         let cancels = world.one_in(5);
         let outcome = world.operate(world.any_node(), |broker| async move {

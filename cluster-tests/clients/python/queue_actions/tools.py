@@ -1,5 +1,6 @@
 """Short forms of what the cases do with the command line, the HTTP API and pika."""
 
+import json
 import urllib.parse
 from collections.abc import Iterable
 from pathlib import Path
@@ -23,6 +24,12 @@ def ctl(case: Case, *words: str, fails: str = "") -> str:
     done = run_ctl(command(case, *words), status=None)
     assert bool(done.returncode) == bool(fails) and fails in done.stderr, done
     return done.stdout.strip()
+
+
+def export(case: Case, queue: str, *options: str, status: int = 0, says: str = "") -> list[dict[str, Any]]:
+    """The lines of `warren messages export`."""
+    words = [word for word in command(case, "export", queue, *options) if word != "-q"]
+    return [json.loads(line) for line in run_ctl(words, tool="messages", status=status, says=says).stdout.splitlines()]
 
 
 def api(case: Case, method: str, path: str, status: int = 200, user: str = "guest", **body: Any) -> Any:

@@ -114,6 +114,11 @@ impl Call {
         self.query.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
+    /// All values of a query parameter that may be repeated.
+    pub(crate) fn query_all(&self, name: &str) -> Vec<&str> {
+        self.query.iter().filter(|(known, _)| known == name).map(|(_, value)| value.as_str()).collect()
+    }
+
     /// A boolean query parameter. A misspelt `if-empty` must not delete a queue, so other values are errors.
     pub fn flag(&self, name: &str) -> Result<bool> {
         let given = self.query(name).unwrap_or("false").to_ascii_lowercase();

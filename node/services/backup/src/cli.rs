@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use crate::error::at;
 use crate::{
     Address, Archive, CreateOptions, Error, ImportOptions, Link, Progress, QueueName, RestoreOptions, Result,
-    SalvageOptions, Status, list,
+    SalvageOptions, SelectionOptions, Status, list,
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -94,6 +94,8 @@ pub enum Messages {
         /// A new file, or - for standard output
         #[arg(default_value = "-")]
         file: PathBuf,
+        #[command(flatten)]
+        options: SelectionOptions,
     },
     /// Puts the messages of a JSON Lines file at the end of a queue
     Import {
@@ -164,8 +166,9 @@ impl Command for Backup {
 impl Command for Messages {
     fn run(&self, link: &dyn Link, progress: &Progress) -> Result<Option<&'static str>> {
         let verb = match self {
-            Messages::Export { queue, file } => {
-                write_to(link, file, progress, &|out| crate::export(link, &queue.name(), out, progress))
+            Messages::Export { queue, file, options } => {
+                let selection = options.selection()?;
+                write_to(link, file, progress, &|out| crate::export(link, &queue.name(), &selection, out, progress))
                     .map(|()| "Exported")
             }
             Messages::Salvage { path, file, options } => {

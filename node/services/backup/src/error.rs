@@ -69,6 +69,8 @@ pub enum Error {
     WrongType { queue: QueueName, found: &'static str, expected: String },
     #[error("the cluster is too old for this tool: enable all its feature flags, or use the tool of its own release")]
     ClusterTooOld,
+    #[error("the node is too old to select the messages of an export: upgrade it, or export all messages")]
+    CannotSearch,
     #[error("it was deleted, or another backup was restored into it, while this restore ran")]
     Superseded,
     #[error("the queue is at its length limit, and rejects messages")]

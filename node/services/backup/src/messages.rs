@@ -6,7 +6,7 @@ use prost::Message as _;
 
 use crate::format::line::Line;
 use crate::format::page::Page;
-use crate::{Error, Link, Progress, QueueName, Result};
+use crate::{Error, Link, Progress, QueueName, Result, Selection};
 
 /// Counts the bytes that are written.
 struct Counted<'a> {
@@ -49,15 +49,23 @@ impl Lines<'_> {
     }
 }
 
-/// Writes all messages that a queue has now, and consumes none.
-pub fn export(link: &dyn Link, queue: &QueueName, out: &mut dyn Write, progress: &Progress) -> Result<()> {
+/// Writes the selected ones of the messages that a queue has now, and consumes none.
+pub fn export(
+    link: &dyn Link,
+    queue: &QueueName,
+    selection: &Selection,
+    out: &mut dyn Write,
+    progress: &Progress,
+) -> Result<()> {
     progress.begin("exporting", 0, None);
     let mut lines = Lines { out, queue: queue.clone(), progress };
     link.logged_in(Some(&queue.vhost), "export", queue, progress, &mut || {
-        link.export(queue, &mut |part, page| {
+        link.export(queue, selection, &mut |part, page| {
             progress.account(|balance| balance.find(part.found.unwrap_or(0)));
             part.notices.into_iter().for_each(|notice| progress.notify(notice));
-            lines.write_page(&Page::decode(page).map_err(warren_management::Error::internal)?)
+            lines.write_page(&Page::decode(page).map_err(warren_management::Error::internal)?)?;
+            // A search may pass many pages without a line to write, and must still notice a signal.
+            progress.step()
         })?;
         let balance = progress.status().balance;
         if balance.left_behind() > 0 {

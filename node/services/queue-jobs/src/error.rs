@@ -3,6 +3,7 @@
 use warren_broker::BrokerError;
 use warren_broker::metadata::WriteError;
 use warren_broker::queue::cursor::CursorError;
+use warren_management::messages::InvalidCondition;
 use warren_management::{Code, Error};
 use warren_metastore::records::Invalid;
 
@@ -14,8 +15,8 @@ pub enum JobError {
     TargetOfDeletion,
     #[error("`{field}` must be greater than 0")]
     Zero { field: &'static str },
-    #[error("the filter takes more than {limit} bytes")]
-    LongFilter { limit: usize },
+    #[error(transparent)]
+    Condition(#[from] InvalidCondition),
     #[error("queue '{queue}' is of type {kind}: messages can be taken only from classic and quorum queues")]
     QueueType { queue: String, kind: &'static str },
     #[error("job {id} is running on this queue: wait for it, or cancel it")]
@@ -93,7 +94,7 @@ impl From<JobError> for Error {
             JobError::NoTarget
             | JobError::TargetOfDeletion
             | JobError::Zero { .. }
-            | JobError::LongFilter { .. }
+            | JobError::Condition(_)
             | JobError::QueueType { .. }
             | JobError::Target(_) => Code::Invalid,
             JobError::Busy { .. }

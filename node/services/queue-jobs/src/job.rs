@@ -62,6 +62,9 @@ pub struct Job {
     pub skipped: u64,
     /// The same by reason.
     pub skip_reasons: BTreeMap<String, u64>,
+    /// Messages that consumers held at its end. It is set only if the job looked for an id and took nothing, since the
+    /// message may then be among those.
+    pub messages_unacknowledged: Option<u64>,
 }
 
 impl Job {

@@ -22,4 +22,4 @@ mod worker;
 
 pub use cluster::{COMMAND, cancel, find, list, serve, start};
 pub use job::{Job, State};
-pub use spec::{Action, Reason, Spec};
+pub use spec::{Action, Spec};

@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use warren_management::messages::{Conditions, Reason};
 
 use crate::error::JobError;
 use crate::job::{Job, State};
-use crate::spec::{Reason, Spec};
+use crate::spec::Spec;
 
 /// Each holds one page of messages.
 const MAX_RUNNING: usize = 8;
@@ -48,7 +49,8 @@ impl Registry {
             all.remove(oldest);
         }
         let Job { id, vhost, queue, user, spec, total, .. } = &job;
-        let Spec { action, to, count, rate, reason, origin, headers, dry_run } = spec;
+        let Spec { action, to, count, rate, conditions, dry_run } = spec;
+        let Conditions { reason, origin, headers, message_id, correlation_id } = conditions;
         let reason = reason.map(Reason::name);
         let headers = headers.as_ref().map(tracing::field::debug);
         tracing::info!(
@@ -64,6 +66,8 @@ impl Registry {
             reason,
             origin,
             headers,
+            message_id,
+            correlation_id,
             dry_run,
             "queue job started"
         );

@@ -1,16 +1,14 @@
 //! What a job is to do.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use warren_management::messages::Conditions;
 use warren_management::{Code, Error};
 
 use crate::error::JobError;
 
-/// A job keeps its filter in memory, and logs it.
-const MAX_FILTER_BYTES: usize = 4096;
-const FIELDS: [&str; 8] = ["action", "to", "count", "rate", "reason", "origin", "headers", "dry_run"];
+const FIELDS: [&str; 10] =
+    ["action", "to", "count", "rate", "reason", "origin", "headers", "message_id", "correlation_id", "dry_run"];
 
 /// What becomes of the selected messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,29 +22,7 @@ pub enum Action {
     Delete,
 }
 
-/// Why a message was dead-lettered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "they are the reasons of `x-death`")]
-pub enum Reason {
-    Rejected,
-    Expired,
-    Maxlen,
-    DeliveryLimit,
-}
-
-impl Reason {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Reason::Rejected => "rejected",
-            Reason::Expired => "expired",
-            Reason::Maxlen => "maxlen",
-            Reason::DeliveryLimit => "delivery_limit",
-        }
-    }
-}
-
-/// An action and its selection. A message is selected if it meets all conditions.
+/// An action and its selection.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Spec {
     /// What to do.
@@ -57,12 +33,9 @@ pub struct Spec {
     pub count: Option<u64>,
     /// Messages per second at most.
     pub rate: Option<u32>,
-    /// Why a message last died.
-    pub reason: Option<Reason>,
-    /// The queue that it last died in.
-    pub origin: Option<String>,
-    /// Headers that it has, with their values as text.
-    pub headers: Option<BTreeMap<String, String>>,
+    /// Which messages to take.
+    #[serde(flatten)]
+    pub conditions: Conditions,
     /// Only count.
     #[serde(default)]
     pub dry_run: bool,
@@ -83,16 +56,12 @@ impl Spec {
     }
 
     pub(crate) fn check(&self) -> Result<(), JobError> {
-        let headers = self.headers.iter().flatten().flat_map(|(name, value)| [name, value]);
         match self {
             Spec { action: Action::Move, to: None, .. } => Err(JobError::NoTarget),
             Spec { action: Action::Delete, to: Some(_), .. } => Err(JobError::TargetOfDeletion),
             Spec { count: Some(0), .. } => Err(JobError::Zero { field: "count" }),
             Spec { rate: Some(0), .. } => Err(JobError::Zero { field: "rate" }),
-            _ if headers.chain(&self.origin).map(String::len).sum::<usize>() > MAX_FILTER_BYTES => {
-                Err(JobError::LongFilter { limit: MAX_FILTER_BYTES })
-            }
-            _ => Ok(()),
+            _ => Ok(self.conditions.check()?),
         }
     }
 }

@@ -35,6 +35,8 @@ const BATCHES_PER_SECOND: u32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long it waits for the consumers of a full target.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long it waits for the queue's count of unacknowledged messages.
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts a job on a queue of this node. The caller has authorised it.
 #[warren_env::boxed]
@@ -58,6 +60,7 @@ pub async fn spawn(broker: &Arc<Broker>, queue: Arc<QueueTarget>, owner: Owner, 
         possible_duplicates: 0,
         skipped: 0,
         skip_reasons: Default::default(),
+        messages_unacknowledged: None,
     };
     let running = broker.service::<Registry>().add(job.clone(), owner.is_administrator)?;
     // Take ownership only after the registry has admitted the job, so that a refused job does not stop a running one.
@@ -181,6 +184,11 @@ impl Worker {
                 tokio::time::sleep_until(began + Duration::from_secs(selected) / rate).await;
             }
         }
+
+        if self.spec.conditions.has_id() && self.running.processed() == 0 {
+            let stats = self.broker.queue_stats(&self.queue, STATS_TIMEOUT).await;
+            self.running.update(|job| job.messages_unacknowledged = stats.ok().map(|stats| stats.unacknowledged));
+        }
         Ok(State::Completed)
     }
 
@@ -218,11 +226,12 @@ impl Worker {
     }
 
     async fn consider(&mut self, id: u64, container: Bytes, batch: &mut Batch) -> Result<Step, Skip> {
-        let candidate = Candidate::new(Message::parse(container).map_err(|_| Skip::Malformed)?);
-        if !candidate.matches(&self.spec) {
+        let message = Message::parse(container).map_err(|_| Skip::Malformed)?;
+        if !self.spec.conditions.matches(&message) {
             return Ok(Step::Pass);
         }
         if self.spec.action != Action::Delete {
+            let candidate = Candidate::new(message);
             let target = self.target(self.spec.to.as_deref().or(candidate.origin()).ok_or(Skip::NeverDied)?)?;
             let message = candidate.copy(self.spec.action).ok_or(Skip::Malformed)?;
             if !self.spec.dry_run && !self.reserve(&target, message.body_size(), batch).await? {

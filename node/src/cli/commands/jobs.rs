@@ -8,7 +8,8 @@ use super::{Command, Kind, Own, QUEUES, Tool, command, query};
 use crate::admin::OPERATOR;
 use crate::admin::response::{listing, reply, value};
 
-const OPTIONS: &[&str] = &["to", "count", "rate", "reason", "origin", "header", "no-wait"];
+const OPTIONS: &[&str] =
+    &["to", "count", "rate", "reason", "origin", "header", "message-id", "correlation-id", "no-wait"];
 const MEANINGS: &[(&str, &str)] = &[
     ("to", "Queue that gets the messages, in the same virtual host"),
     ("count", "Takes at most this many messages, the oldest first"),
@@ -16,6 +17,8 @@ const MEANINGS: &[(&str, &str)] = &[
     ("reason", "Selects by the last death: `rejected`, `expired`, `maxlen` or `delivery_limit`"),
     ("origin", "Selects the messages that last died in this queue"),
     ("header", "Selects by a header, as `NAME=VALUE`; may be repeated"),
+    ("message-id", "Selects the messages with this `message_id`"),
+    ("correlation-id", "Selects the messages with this `correlation_id`"),
     ("no-wait", "Returns once the job has started"),
 ];
 

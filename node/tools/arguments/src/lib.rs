@@ -109,6 +109,8 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("stopping", None, false),
     ("only-down", None, false),
     ("accept-pause", None, false),
+    ("accept-lost-consumers", None, false),
+    ("wait-for-consumers", None, true),
     ("description", None, true),
     ("tags", None, true),
     ("default-queue-type", None, true),
@@ -175,6 +177,8 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("reason", None, true),
     ("origin", None, true),
     ("header", None, true),
+    ("message-id", None, true),
+    ("correlation-id", None, true),
     ("category", None, true),
     ("event", None, true),
     ("in-vhost", None, true),
@@ -228,9 +232,10 @@ pub fn parse(words: impl IntoIterator<Item = String>) -> Result<Arguments, Usage
             match OPTIONS.iter().find(|(long, short, _)| is_option(&name, long, *short)) {
                 Some((long, _, true)) => {
                     let mut value = value()?;
-                    // Join repeated `--header` values with a NUL, which no argument can contain. Keeping only the last
-                    // would select more messages than was meant.
-                    if let Some(earlier) = arguments.options.get(long).filter(|_| *long == "header") {
+                    // Join the values of a repeated condition with a NUL, which no argument can contain. Keeping only
+                    // the last would select other messages than were meant.
+                    let is_condition = matches!(*long, "header" | "message-id" | "correlation-id");
+                    if let Some(earlier) = arguments.options.get(long).filter(|_| is_condition) {
                         value = format!("{earlier}\0{value}");
                     }
                     arguments.options.insert(long, value);

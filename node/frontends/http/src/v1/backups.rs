@@ -13,7 +13,8 @@ use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use warren_backup::jobs::Action;
-use warren_backup::{ImportOptions, Link, Node, Progress, QueueName, SalvageOptions};
+use warren_backup::{ImportOptions, Link, Node, Progress, QueueName, SalvageOptions, Selection};
+use warren_management::messages::Conditions;
 use warren_management::{Error, backup_schedule};
 use warren_metastore::projections::QueueTarget;
 
@@ -52,7 +53,16 @@ pub fn routes() -> Vec<Route> {
         ]),
         Route::new("DELETE /backups/{name}/job", Administrator, "Cancel a backup's job", cancel)
             .recorded_as("cancel_backup_job"),
-        Route::new("GET /queues/{vhost}/{queue}/export", Management, "Download all messages as JSON Lines", export),
+        Route::new("GET /queues/{vhost}/{queue}/export", Management, "Download messages as JSON Lines", export).query(
+            &[
+                "message_id:string?",
+                "correlation_id:string?",
+                "header:string?",
+                "reason:rejected|expired|maxlen|delivery_limit?",
+                "origin:string?",
+                "count:integer?",
+            ],
+        ),
         Route::new("POST /queues/{vhost}/{queue}/import", Administrator, "Put JSON Lines into a queue", import)
             .own_entries()
             .query(&["restart_ttl:boolean?", "allow_overflow:boolean?"]),
@@ -131,7 +141,35 @@ async fn queue(call: &Call) -> Result<QueueName> {
 async fn export(call: Call) -> Result {
     let queue = queue(&call).await?;
     let source = call.broker.topology().existing_queue(&queue.vhost, &queue.name)?;
-    download(&call, Some(source), move |link, out| warren_backup::export(link, &queue, out, &Progress::default())).await
+    let selection = selection(&call)?;
+    download(&call, Some(source), move |link, out| {
+        warren_backup::export(link, &queue, &selection, out, &Progress::default())
+    })
+    .await
+}
+
+/// Refuses an unknown or repeated parameter, since ignoring it would select other messages than were meant.
+fn selection(call: &Call) -> Result<Selection> {
+    call.allow_only(&["message_id", "correlation_id", "header", "reason", "origin", "count"])?;
+    let single = |name: &str| match call.query_all(name)[..] {
+        [] => Ok(None),
+        [value] => Ok(Some(value)),
+        _ => Err(ApiError::bad_request(format!("{name} must be given only once"))),
+    };
+
+    let mut conditions = Conditions {
+        reason: single("reason")?.map(str::parse).transpose().map_err(ApiError::bad_request)?,
+        origin: single("origin")?.map(str::to_owned),
+        headers: None,
+        message_id: single("message_id")?.map(str::to_owned),
+        correlation_id: single("correlation_id")?.map(str::to_owned),
+    };
+    for pair in call.query_all("header") {
+        conditions.add_header(pair).map_err(ApiError::bad_request)?;
+    }
+
+    let count = single("count")?.map(str::parse).transpose();
+    Ok(Selection { conditions, count: count.map_err(|_| ApiError::bad_request("count must be a number above 0"))? })
 }
 
 async fn import(call: Call) -> Result {

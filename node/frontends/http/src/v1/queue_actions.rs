@@ -29,6 +29,8 @@ pub fn routes() -> Vec<Route> {
                 "reason:rejected|expired|maxlen|delivery_limit?",
                 "origin:string?",
                 "headers:object?",
+                "message_id:string?",
+                "correlation_id:string?",
                 "dry_run:boolean?",
             ]),
         Route::new("GET /queues/{vhost}/{queue}/jobs", Management, "List a queue's running and recent jobs", list),

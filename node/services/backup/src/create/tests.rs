@@ -284,7 +284,7 @@ fn what_a_streams_retention_removes_is_a_notice() {
     let directory = tempfile::tempdir().unwrap();
     let progress = Progress::default();
     create(&Trimmed, &*Directory::at(directory.path()), &CreateOptions::default(), &progress).unwrap();
-    crate::export(&Trimmed, &QueueName::default(), &mut std::io::sink(), &progress).unwrap();
+    crate::export(&Trimmed, &QueueName::default(), &Default::default(), &mut std::io::sink(), &progress).unwrap();
     // A restore begins with this step too.
     let archive = Archive::open(Directory::at(directory.path())).unwrap();
     archive.warn_of_gaps(&archive.manifest.queues, &progress);

@@ -146,9 +146,12 @@ impl Line {
         let is_text = |text: &str| text.bytes().all(|byte| byte >= b' ' || byte.is_ascii_whitespace());
         let encoding =
             if std::str::from_utf8(&payload).is_ok_and(is_text) { Encoding::String } else { Encoding::Base64 };
+        let entry = item.offset.and_then(|_| Entry::read(&mut &item.content[..]));
         Line {
             state: item.offset.is_none().then(|| item.state()),
             offset: item.offset,
+            appended_at: item.appended_at,
+            compressed: entry.filter(|entry| entry.messages().next().is_none()).map(|entry| entry.records()),
             delivery_count: Some(item.delivery_count).filter(|count| *count > 0),
             expires_at: item.expires_at,
             due_at: item.due_at,
@@ -161,19 +164,7 @@ impl Line {
 
     /// The messages of a stream's chunk. A compressed sub-batch is one line.
     pub fn of_chunk(chunk: &Chunk) -> impl Iterator<Item = Self> {
-        let line = |offset, entry: Vec<u8>| {
-            let item = Item { content: entry.into(), offset: Some(offset), ..Item::default() };
-            Line { appended_at: Some(chunk.timestamp_ms()), ..Line::of(&item) }
-        };
-        chunk.entries().flat_map(move |(first, entry)| {
-            let packed = || Line { compressed: Some(entry.records()), ..line(first, entry.as_bytes().to_vec()) };
-            let packed = entry.messages().next().is_none().then(packed);
-            let alone = |record: &[u8]| [&(record.len() as u32).to_be_bytes(), record].concat();
-            (first..u64::MAX)
-                .zip(entry.messages())
-                .map(move |(offset, record)| line(offset, alone(record)))
-                .chain(packed)
-        })
+        Item::of_chunk(chunk).map(|item| Line::of(&item))
     }
 
     /// The fields that an AMQP 0-9-1 consumer would see.
@@ -206,6 +197,7 @@ impl Line {
             expires_at: self.expires_at,
             due_at: self.due_at,
             offset: self.offset.filter(|_| self.head.is_some()),
+            appended_at: None,
         };
         if self.head.is_some() {
             self.check_against(&item)?;

@@ -48,10 +48,13 @@ pub struct Item {
     pub expires_at: Option<u64>,
     #[prost(uint64, optional, tag = "5")]
     pub due_at: Option<u64>,
-    /// The stream offset, if `content` is a stream entry and not a queue message. Only imports use it, since a backup
-    /// stores whole chunks.
+    /// The stream offset, if `content` is a stream entry and not a queue message. Only imports and searches use it,
+    /// since a backup stores whole chunks.
     #[prost(uint64, optional, tag = "6")]
     pub offset: Option<u64>,
+    /// The time of a stream entry's chunk.
+    #[prost(uint64, optional, tag = "7")]
+    pub appended_at: Option<u64>,
 }
 
 /// The state that a message had in its queue.
@@ -87,7 +90,26 @@ impl Item {
         };
         let expires_at = listed.expires_at_ms.map(to_wall);
         let due_at = listed.due_at_ms.map(to_wall);
-        Item { content, state: state.into(), delivery_count: listed.delivery_count, expires_at, due_at, offset: None }
+        let delivery_count = listed.delivery_count;
+        Item { content, state: state.into(), delivery_count, expires_at, due_at, ..Item::default() }
+    }
+
+    /// The messages of a stream's chunk. A compressed sub-batch is one item.
+    pub fn of_chunk(chunk: &Chunk) -> impl Iterator<Item = Self> {
+        let item = |offset, entry: Vec<u8>| Item {
+            content: entry.into(),
+            offset: Some(offset),
+            appended_at: Some(chunk.timestamp_ms()),
+            ..Item::default()
+        };
+        chunk.entries().flat_map(move |(first, entry)| {
+            let packed = entry.messages().next().is_none().then(|| item(first, entry.as_bytes().to_vec()));
+            let alone = |record: &[u8]| [&(record.len() as u32).to_be_bytes(), record].concat();
+            (first..u64::MAX)
+                .zip(entry.messages())
+                .map(move |(offset, record)| item(offset, alone(record)))
+                .chain(packed)
+        })
     }
 }
 

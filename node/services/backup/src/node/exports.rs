@@ -76,6 +76,7 @@ impl Node {
                 *defer_stream = true;
                 None
             }
+            Operation::Search(..) => None,
             _ => Some(tokio::time::timeout(TURN_TIMEOUT, locks.take(node, pages)).await.map_err(|_| Error::Busy)?),
         };
 

@@ -13,6 +13,7 @@ mod queue_marks;
 mod results;
 mod routes;
 mod scans;
+mod search;
 mod take;
 
 use std::pin::Pin;
@@ -73,6 +74,10 @@ impl Node {
         let node = match &request.operation {
             _ if request.forwarded => self.broker.me(),
             Operation::Scan { queue, .. } | Operation::ScanResults(queue) => self.leader(queue).await?,
+            Operation::Search(queue, selection) => {
+                self.check_search(selection)?;
+                self.leader(queue).await?
+            }
             Operation::Take(_, Take { cursor: Some(cursor), .. }) => self.node_of_take(cursor),
             Operation::Take(queue, _) | Operation::Lease { queue, .. } => self.leader(queue).await?,
             Operation::Put(put) => self.leader(&put.queue).await?,
@@ -80,9 +85,9 @@ impl Node {
             _ => self.broker.me(),
         };
         match request.operation {
-            Operation::Scan { purpose: Purpose::Export, .. } | Operation::Read(Cursor { is_export: true, .. }) => {
-                self.export_page(node, request).await
-            }
+            Operation::Scan { purpose: Purpose::Export, .. }
+            | Operation::Search(..)
+            | Operation::Read(Cursor { is_export: true, .. }) => self.export_page(node, request).await,
             _ => self.carry_out_on(node, request).await,
         }
     }
@@ -94,6 +99,7 @@ impl Node {
             Operation::Import { queue, .. }
             | Operation::Take(queue, _)
             | Operation::Scan { queue, .. }
+            | Operation::Search(queue, _)
             | Operation::ScanResults(queue)
             | Operation::Lease { queue, .. } => queue,
             _ => return Ok(()),
@@ -124,7 +130,7 @@ impl Node {
     async fn authorise(&self, operation: &Operation) -> Result<()> {
         let Actor::User(user) = &self.actor else { return Ok(()) };
         match operation {
-            Operation::Scan { queue, purpose: Purpose::Export, .. } => {
+            Operation::Scan { queue, purpose: Purpose::Export, .. } | Operation::Search(queue, _) => {
                 let caller = Context { user: Arc::clone(user), vhost: queue.vhost.as_str().into(), connection: 0 };
                 self.broker.topology().queue_to_read(&caller, &queue.name).await?;
             }
@@ -154,6 +160,7 @@ impl Node {
             Operation::Scan { queue, purpose, only_open, defer_stream } => {
                 return self.open_scan(&queue, purpose, only_open, defer_stream).await;
             }
+            Operation::Search(queue, selection) => return self.open_search(&queue, *selection).await,
             Operation::Take(queue, take) => return self.take_here(&queue, take).await,
             Operation::Lease { queue, backup, ttl_ms } => {
                 return self.lease(&queue, backup, ttl_ms).await.map(Reply::new);

@@ -35,6 +35,7 @@ impl Node {
             has_warren_0_4: true,
             has_warren_0_7: true,
             has_warren_0_8: true,
+            can_search: true,
             vhosts: view.vhosts().map(|vhost| vhost.name.to_string()).collect(),
             own_moves: self.own_moves(),
         })

@@ -8,11 +8,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::task::AbortHandle;
-use warren_broker::clock;
+use warren_broker::feature_flags::Release;
 use warren_broker::meter::Charge;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::queue::scan::Scan;
 use warren_broker::stream::Reader;
+use warren_broker::{BrokerError, clock};
 use warren_management::{Error as NodeError, Result};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
@@ -21,12 +22,13 @@ use warren_proto::peer::StreamReply;
 use warren_proto::stream::OffsetSpec;
 use warren_queues::stream::Operation;
 
+use super::search::Search;
 use super::take::Taking;
 use super::{Node, catalog};
 use crate::format::page::{ITEM_BYTES, Item, PAGE_BYTES, Page, State};
 use crate::protocol::answers::{CatalogPart, QueuePart};
 use crate::protocol::{self, Cursor, Purpose};
-use crate::{Error, QueueName, Reply, Request};
+use crate::{Error, QueueName, Reply, Request, Selection};
 
 /// An idle scan is closed after this time. Its tool may have been killed, and an open scan keeps consumed messages on
 /// disk.
@@ -45,6 +47,14 @@ struct Scans {
 struct Open {
     source: Source,
     charge: Charge,
+    /// Set if the pages are to have only some of the source's messages.
+    search: Option<Box<Search>>,
+}
+
+impl Open {
+    fn new(source: Source, charge: Charge) -> Self {
+        Open { source, charge, search: None }
+    }
 }
 
 enum Source {
@@ -102,25 +112,11 @@ impl Node {
         only_open: bool,
         defer_stream: bool,
     ) -> Result<Reply> {
-        let target = self.target(queue).await?;
-        let is_backup = matches!(purpose, Purpose::Backup);
-        let mut charge = self.admit(purpose).await?;
-        let mut found = None;
-        let mut largest = None;
-        let source = match target.kind {
-            QueueKind::MqttQos0 => return Ok(Reply::new(QueuePart::default())),
-            QueueKind::Stream => self.scan_stream(&target).await?,
-            QueueKind::Classic | QueueKind::Quorum => {
-                self.await_settlements(&target).await;
-                let scan = self.scan_queue(&target).await?;
-                charge.set(charge.bytes() + scan.inventory().memory());
-                found = Some(scan.inventory().len() as u64);
-                largest = is_backup.then(|| scan.inventory().largest().into());
-                Source::Queue(Box::new(scan))
-            }
-        };
+        let Some(open) = self.open_queue(queue, purpose).await? else { return Ok(Reply::new(QueuePart::default())) };
+        let inventory = if let Source::Queue(scan) = &open.source { Some(scan.inventory()) } else { None };
+        let found = inventory.map(|inventory| inventory.len() as u64);
+        let largest = inventory.filter(|_| purpose == Purpose::Backup).map(|inventory| inventory.largest().into());
 
-        let open = Open { source, charge };
         // A stream has no `found` count, and gets its first page at once even with `only_open`, because its retention
         // keeps deleting during a scan. A tool defers that page only if it has no room for it.
         if only_open && found.map_or(defer_stream, |count| count > 0) {
@@ -129,14 +125,45 @@ impl Node {
         self.advance_queue(open, found).await
     }
 
+    /// Refuses invalid conditions, and any search while the queue's leader may be too old for it.
+    pub(super) fn check_search(&self, selection: &Selection) -> Result<()> {
+        selection.conditions.check()?;
+        let flags = self.broker.feature_flags();
+        Ok(flags.require(Release::V0_10, "selecting the messages of an export").map_err(BrokerError::from)?)
+    }
+
+    /// Opens a search, and reads no page yet.
+    pub(super) async fn open_search(&self, queue: &QueueName, selection: Selection) -> Result<Reply> {
+        let open = self.open_queue(queue, Purpose::Export).await?;
+        let cursor = open.map(|open| self.park(Open { search: Some(Box::new(Search::new(selection))), ..open }));
+        Ok(Reply::new(QueuePart { cursor, ..QueuePart::default() }))
+    }
+
+    /// `None` for a type of queue that stores no messages.
+    async fn open_queue(&self, queue: &QueueName, purpose: Purpose) -> Result<Option<Open>> {
+        let target = self.target(queue).await?;
+        let mut charge = self.admit(purpose).await?;
+        let source = match target.kind {
+            QueueKind::MqttQos0 => return Ok(None),
+            QueueKind::Stream => self.scan_stream(&target).await?,
+            QueueKind::Classic | QueueKind::Quorum => {
+                self.await_settlements(&target).await;
+                let scan = self.scan_queue(&target).await?;
+                charge.set(charge.bytes() + scan.inventory().memory());
+                Source::Queue(Box::new(scan))
+            }
+        };
+        Ok(Some(Open::new(source, charge)))
+    }
+
     pub(super) fn park_take(&self, taking: Box<Taking>) -> Cursor {
         let charge = self.broker.sessions().budget().scans.charge(taking.memory());
-        self.park(Open { source: Source::Take(taking), charge })
+        self.park(Open::new(Source::Take(taking), charge))
     }
 
     pub(super) fn park_results(&self, scan: Scan) -> Cursor {
         let charge = self.broker.sessions().budget().scans.charge(scan.inventory().memory());
-        self.park(Open { source: Source::Results(Box::new(scan)), charge })
+        self.park(Open::new(Source::Results(Box::new(scan)), charge))
     }
 
     pub(super) fn resume_take(&self, id: u64) -> Result<Box<Taking>, Error> {
@@ -206,9 +233,9 @@ impl Node {
 
     /// Reads a page, and keeps the scan if it has more. Each page has a new cursor, so a lost reply leaves no silent
     /// gap.
-    async fn advance_queue(&self, Open { source, charge }: Open, found: Option<u64>) -> Result<Reply> {
+    async fn advance_queue(&self, Open { source, charge, mut search }: Open, found: Option<u64>) -> Result<Reply> {
         let _page = self.broker.sessions().budget().forwarding.charge(PAGE_BYTES);
-        let (part, page, rest) = match source {
+        let (mut part, mut page, mut rest) = match source {
             Source::Queue(scan) => {
                 warren_env::blocking::spawn(|| read_queue(scan)).await.map_err(NodeError::internal)??
             }
@@ -218,15 +245,26 @@ impl Node {
             Source::Stream(reader, status) => read_stream(reader, status).await?,
             Source::Catalog(_) | Source::Take(_) => return Err(Error::ScanLost.into()),
         };
-        let cursor = rest.map(|source| self.park(Open { source, charge }));
-        Ok(Reply::with_page(QueuePart { cursor, found, ..part }, page))
+        part.found = found;
+
+        // Leave the runtime's threads: a search parses every message, and dropping its scan may block.
+        let finish = move || {
+            if let Some(search) = &mut search {
+                page = search.reduce(page, &mut part, rest.is_none());
+                rest = rest.filter(|_| !search.is_complete());
+            }
+            (part, page.encode_to_vec(), rest.map(|source| Open { source, charge, search }))
+        };
+        let (part, page, rest) = warren_env::blocking::spawn(finish).await.map_err(NodeError::internal)?;
+        let cursor = rest.map(|open| self.park(open));
+        Ok(Reply::with_page(QueuePart { cursor, ..part }, page.into()))
     }
 
     /// Reads the next part of the catalog, and keeps the scan if it has more. The last part is empty.
     async fn advance_catalog(&self, mut parts: catalog::Parts, charge: Charge, stale: bool) -> Result<Reply> {
         let _page = self.broker.sessions().budget().forwarding.charge(PAGE_BYTES);
         let next = parts.recv().await.ok_or(Error::ScanLost)??;
-        let cursor = next.is_some().then(|| self.park(Open { source: Source::Catalog(parts), charge }));
+        let cursor = next.is_some().then(|| self.park(Open::new(Source::Catalog(parts), charge)));
         let (part, page) = next.unwrap_or_default();
         Ok(Reply::with_page(CatalogPart { cursor, stale, ..part }, page))
     }
@@ -240,28 +278,28 @@ impl Node {
     }
 }
 
-fn read_queue(mut scan: Box<Scan>) -> Result<(QueuePart, Bytes, Option<Source>), Error> {
+fn read_queue(mut scan: Box<Scan>) -> Result<(QueuePart, Page, Option<Source>), Error> {
     let read = scan.read(PAGE_BYTES)?.into_iter();
     let page = Page {
         messages: read.map(|(listed, content)| Item::new(&listed, content, clock::to_wall)).collect(),
         ..Page::default()
     };
     let part = QueuePart { messages: page.messages.len() as u64, ..QueuePart::default() };
-    Ok((part, page.encode_to_vec().into(), (scan.inventory().len() > 0).then_some(Source::Queue(scan))))
+    Ok((part, page, (scan.inventory().len() > 0).then_some(Source::Queue(scan))))
 }
 
 /// A result has no state yet. Its delay and its time to live begin when its target takes it.
-fn read_results(mut scan: Box<Scan>) -> Result<(QueuePart, Bytes, Option<Source>), Error> {
+fn read_results(mut scan: Box<Scan>) -> Result<(QueuePart, Page, Option<Source>), Error> {
     let item = |(_, content)| Item { content, state: State::Unknown.into(), ..Item::default() };
     let page = Page { messages: scan.read(PAGE_BYTES)?.into_iter().map(item).collect(), ..Page::default() };
     let part = QueuePart { messages: page.messages.len() as u64, ..QueuePart::default() };
-    Ok((part, page.encode_to_vec().into(), (scan.inventory().len() > 0).then_some(Source::Results(scan))))
+    Ok((part, page, (scan.inventory().len() > 0).then_some(Source::Results(scan))))
 }
 
 async fn read_stream(
     mut reader: Reader,
     mut status: Box<StreamReply>,
-) -> Result<(QueuePart, Bytes, Option<Source>), Error> {
+) -> Result<(QueuePart, Page, Option<Source>), Error> {
     let end = status.extent.unwrap_or_default().next_offset;
     let mut page = Page::default();
     let mut bytes = 0;
@@ -290,5 +328,5 @@ async fn read_stream(
         (page.offsets, page.sequences) = (std::mem::take(&mut status.offsets), std::mem::take(&mut status.sequences));
     }
     let part = QueuePart { messages, notices, ..QueuePart::default() };
-    Ok((part, page.encode_to_vec().into(), has_more.then_some(Source::Stream(reader, status))))
+    Ok((part, page, has_more.then_some(Source::Stream(reader, status))))
 }

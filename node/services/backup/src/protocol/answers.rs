@@ -59,13 +59,14 @@ pub struct CatalogPart {
     pub queues: Vec<QueueEntry>,
 }
 
-/// Answers `Scan` and each `Read` of that scan.
+/// Answers `Scan` or `Search`, and each `Read` of that scan.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueuePart {
     /// Set while the scan has more.
     pub cursor: Option<Cursor>,
-    /// The queue's total number of messages. It is set only in the first part, and never for a stream.
+    /// The queue's total number of messages. It is set only in the first part, and never for a stream. A search sets
+    /// it in each part, to the messages that it has selected for that part.
     pub found: Option<u64>,
     /// A bound on the bytes of the queue's largest message. It is set only in a backup's first part, and never for a
     /// stream.
@@ -88,6 +89,8 @@ pub struct Survey {
     pub has_warren_0_4: bool,
     pub has_warren_0_7: bool,
     pub has_warren_0_8: bool,
+    /// Whether the node knows the operation `Search`.
+    pub can_search: bool,
     /// What shovels and jobs have moved on the answering node alone.
     #[serde(flatten)]
     pub own_moves: Moves,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use warren_management::Error as NodeError;
+use warren_management::{Code, Error as NodeError};
 use warren_metastore::records::QueueMark;
 
 use super::answers::{
@@ -14,7 +14,7 @@ use super::answers::{
 };
 use super::{Admission, Cursor, Marking, Operation, Purpose, QueueName, Reply, Request};
 use crate::format::manifest::QueueEntry;
-use crate::{Error, Progress, Result, S3Settings};
+use crate::{Error, Progress, Result, S3Settings, Selection};
 
 /// Attempts at a step that a change of leader may have interrupted.
 const ATTEMPTS: usize = 3;
@@ -160,10 +160,24 @@ impl dyn Link + '_ {
         self.scan(operation, |part: &CatalogPart| part.cursor, each)
     }
 
-    pub(crate) fn export(&self, queue: &QueueName, each: &mut dyn FnMut(QueuePart, Bytes) -> Result<()>) -> Result<()> {
-        let operation =
-            Operation::Scan { queue: queue.clone(), purpose: Purpose::Export, only_open: false, defer_stream: false };
-        self.scan(operation, |part: &QueuePart| part.cursor, each)
+    pub(crate) fn export(
+        &self,
+        queue: &QueueName,
+        selection: &Selection,
+        each: &mut dyn FnMut(QueuePart, Bytes) -> Result<()>,
+    ) -> Result<()> {
+        let queue = queue.clone();
+        let cursor_of = |part: &QueuePart| part.cursor;
+        if selection.is_all() {
+            let operation = Operation::Scan { queue, purpose: Purpose::Export, only_open: false, defer_stream: false };
+            return self.scan(operation, cursor_of, each);
+        }
+
+        // A node that cannot decode an operation reports an internal error, which would not name the remedy.
+        let is_too_old = || self.survey().is_ok_and(|survey| !survey.can_search);
+        let outcome = self.scan(Operation::Search(queue, Box::new(selection.clone())), cursor_of, each);
+        outcome
+            .map_err(|error| if error.code() == Code::Internal && is_too_old() { Error::CannotSearch } else { error })
     }
 
     /// Opens a scan and reads it to its end.

@@ -18,7 +18,7 @@ use warren_raft::transport::CallError;
 
 use self::answers::Answer;
 use crate::format::manifest::{Limits, QueueEntry, Retention};
-use crate::{Result, Take};
+use crate::{Result, Selection, Take};
 
 pub use link::{Link, retry};
 
@@ -217,6 +217,9 @@ pub enum Operation {
     ScanResults(QueueName),
     /// Asks whether this node is close to its disk alarm.
     DiskRoom,
+    /// Opens the scan of an export whose pages have only the selected messages. It is an operation of its own, because
+    /// a node of 0.9 would ignore a new field of `Scan` and send every message.
+    Search(QueueName, Box<Selection>),
 }
 
 /// Which mark a tool asks for. A mark is a reading of a queue's identity and counters. A tool compares the marks from

@@ -1,5 +1,7 @@
-//! Publishing, fetching and peeking at single messages, without a client connection.
+//! Publishing, fetching, peeking at and selecting single messages, without a client connection.
 
+mod conditions;
+mod deaths;
 pub mod properties;
 mod publish;
 mod read;
@@ -11,6 +13,8 @@ use warren_broker::session::registry::Sessions;
 use warren_broker::stats::Protocol;
 use warren_broker::{Broker, EventReceiver, Session};
 
+pub use conditions::{Conditions, InvalidCondition, Reason};
+pub use deaths::Deaths;
 pub use publish::{Publication, publish};
 pub use read::{Amount, Peek, Rendering, get, peek, peek_for_peer};
 
