@@ -21,7 +21,8 @@ NUMBERS = range(3)
 
 
 def render(template: str) -> dict[str, Any]:
-    options = ["--namespace", "shop", "--set", "alerts.enabled=true,serviceMonitor.enabled=true,image.repository=warren"]
+    values = "alerts.enabled=true,alerts.maxMessageAgeSeconds=1,serviceMonitor.enabled=true,image.repository=warren"
+    options = ["--namespace", "shop", "--set", values]
     return yaml.safe_load(run("helm", "template", "warren", CHART, *options, "--show-only", f"templates/{template}.yaml"))
 
 
@@ -87,7 +88,9 @@ class Alerts(unittest.TestCase):
             channel.queue_declare("poisoned", durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
             channel.basic_publish("", "poisoned", b"")
             channel.basic_reject(next(channel.consume("poisoned"))[0].delivery_tag)
-        self.expect("WarrenUnroutableMessages", "WarrenDeliveryLimitDrops")
+            channel.queue_declare("unread", durable=True)
+            channel.basic_publish("", "unread", b"")
+        self.expect("WarrenUnroutableMessages", "WarrenDeliveryLimitDrops", "WarrenOldMessages")
 
         self.nodes[0].run("ctl", "set_vm_memory_high_watermark", "0")
         self.nodes[0].run("ctl", "set_disk_free_limit", "900000GB")

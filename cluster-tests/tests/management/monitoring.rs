@@ -27,6 +27,11 @@ fn metrics_events_and_traces_tell_what_clients_did() {
 }
 
 #[test]
+fn ages_and_holders_of_messages_are_reported_through_any_node() {
+    suite(Setup::new(), 3, "ages");
+}
+
+#[test]
 fn the_legacy_store_reports_each_change_once() {
     suite(Setup::new().line("feature_flags.forced_on_init = -khepri_db"), 2, "legacy_events");
 }

@@ -1,11 +1,12 @@
-//! Commands that list and close client connections.
+//! Commands that list and close client connections, and list their consumers.
 
 use std::time::Duration;
 
 use warren_broker::{Broker, CloseReason};
 use warren_management::connections::{self, Filter};
+use warren_management::sessions::{self, Client};
 use warren_management::wire::Request;
-use warren_management::{Listing, logins};
+use warren_management::{Listing, Process, logins, queues};
 
 use super::response::{CommandResult, done, listing, reply, rows};
 use super::{OPERATOR, item_timeout};
@@ -26,6 +27,17 @@ pub async fn list_protocol(broker: &Broker, command: &str, timeout: Duration) ->
     let Listing { items, unresponsive } = connections::list(broker, timeout).await;
     let items = items.into_iter().filter(|connection| own.covers(connection)).map(own.row).collect();
     listing(Listing { items, unresponsive }, "nodes")
+}
+
+/// The consumers of a virtual host. Their nodes are asked only if a column describes the client.
+pub async fn list_consumers(process: &dyn Process, request: &Request) -> CommandResult {
+    let found = queues::consumers(process.broker()?, &request.vhost, item_timeout(request)).await?;
+    if !Client::COLUMNS.iter().any(|column| request.wants(column)) {
+        return listing(found, "queues");
+    }
+
+    let items = sessions::with_clients(process, found.items, |consumer| Some(consumer.channel_pid.to_string())).await?;
+    listing(Listing { items, unresponsive: found.unresponsive }, "queues")
 }
 
 pub async fn close(broker: &Broker, request: &Request) -> CommandResult {

@@ -4,15 +4,18 @@ use std::sync::Arc;
 
 use serde_json::json;
 use warren_broker::Broker;
+use warren_management::unacknowledged::{self, QueueHolder};
 use warren_management::wire::{DOCUMENT, Request};
-use warren_management::{Process, Result, disk, routing, unacknowledged};
+use warren_management::{Listing, Process, Result, disk, routing, sessions};
 use warren_proto::amqp091::{FieldTable, FieldValue};
 
-use super::response::{CommandResult, rows, value};
+use super::response::{CommandResult, rows, rows_with_warnings, value};
 use super::{context, invalid};
 
 /// The longest name of a header, as in a publish.
 const MAX_NAME_BYTES: usize = 255;
+/// Queues that a warning names. The others are only counted.
+const MAX_NAMED: usize = 20;
 
 pub async fn explain_route(broker: &Arc<Broker>, request: &Request) -> CommandResult {
     let exchange = request.text("exchange")?;
@@ -38,7 +41,20 @@ fn headers(request: &Request) -> Result<FieldTable> {
 }
 
 pub async fn unacknowledged(process: &dyn Process, request: &Request) -> CommandResult {
-    rows(unacknowledged::list(process, &context(request), request.text("queue")?).await?)
+    let vhost = request.vhost.as_str();
+    let Listing { items, unresponsive } = match request.optional("queue") {
+        Some(queue) => {
+            let holders = unacknowledged::list(process, &context(request), queue).await?;
+            let items = holders.into_iter().map(|holder| QueueHolder::new(vhost, queue, holder)).collect();
+            Listing { items, unresponsive: Vec::new() }
+        }
+        None => unacknowledged::longest(process, (!request.flag("global")).then_some(vhost)).await?,
+    };
+
+    let named = unresponsive.iter().take(MAX_NAMED).map(|queue| format!("queue {queue} did not answer"));
+    let unnamed = unresponsive.len().saturating_sub(MAX_NAMED);
+    let warnings = named.chain((unnamed > 0).then(|| format!("{unnamed} more queues did not answer"))).collect();
+    rows_with_warnings(sessions::with_clients(process, items, |item| item.holder.channel_pid.clone()).await?, warnings)
 }
 
 pub async fn disk_usage(broker: &Arc<Broker>) -> CommandResult {

@@ -39,6 +39,12 @@ pub fn refuse_ram(input: &mut Input<'_>) -> Result<(), Refused> {
     if input.args.contains_key("ram") { Err(UsageError::RamNode.into()) } else { Ok(()) }
 }
 
+/// Refuses `--global` beside a queue, which is in one virtual host.
+pub fn queue_or_global(input: &mut Input<'_>) -> Result<(), Refused> {
+    let has_both = input.args.contains_key("queue") && input.args.contains_key("global");
+    if has_both { Err(UsageError::TooManyArguments.into()) } else { Ok(()) }
+}
+
 /// Accepts only the node type that every node has.
 pub fn disk_node_type(input: &mut Input<'_>) -> Result<(), Refused> {
     match input.words.first().map(String::as_str) {

@@ -80,7 +80,7 @@ impl Call {
 
     /// Prints what a command that succeeded has left undone, even with `--silent`.
     pub(super) fn warn(&self, reply: &NodeReply) {
-        if let (Kind::Done(_) | Kind::Listing { .. } | Kind::Result(_) | Kind::Own(_), Some(warnings)) =
+        if let (Kind::Done(_) | Kind::Listing { .. } | Kind::Grid(_) | Kind::Result(_) | Kind::Own(_), Some(warnings)) =
             (&self.command.kind, reply.value["warnings"].as_array())
         {
             for warning in warnings.iter().filter_map(Value::as_str) {

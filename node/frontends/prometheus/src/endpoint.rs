@@ -15,7 +15,7 @@ use warren_management::metrics::page::Page;
 use warren_management::{Code, Error, Process, Result, metrics};
 
 use crate::selection::{Registry, Selection};
-use crate::{clients, flows, node, queues, raft, streams, topology, topology_requests, traffic};
+use crate::{ages, clients, flows, node, queues, raft, streams, topology, topology_requests, traffic};
 
 /// Pages that are built at a time. One with every object can have tens of megabytes.
 static SCRAPES: Semaphore = Semaphore::const_new(2);
@@ -118,7 +118,8 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
     }
     let led = broker.local_queue_stats(None).await;
     let databases = metrics::databases(&broker).await;
-    let heads = queues::heads(&selection, &broker, &led).await;
+    // Both read first messages from disk until a deadline. Run them together, so that a scrape waits for it only once.
+    let (heads, ages) = tokio::join!(queues::heads(&selection, &broker, &led), ages::read(&selection, &broker, &led));
     let members = raft::Members::read(&selection, &broker).await;
     if selection.registry != Registry::Detailed {
         node::write_totals(&mut page, &broker, led.len());
@@ -143,6 +144,7 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         if let Some(heads) = heads {
             page.metric("queue_head_message_timestamp", "The timestamp of the first ready message.", heads);
         }
+        ages::write(&mut page, &selection, &ages);
         flows::write(&mut page, &selection, &broker);
         topology::write_traffic(&mut page, &selection, &broker);
         streams::write_lag(&mut page, &selection, &broker);

@@ -3,6 +3,7 @@
 //! [`router`] serves the endpoints. A node reports its own clients and the queues that it leads, so a cluster's value
 //! is the sum over its nodes. A scrape asks no other node and wakes no hibernating queue.
 
+mod ages;
 mod clients;
 mod disk;
 mod endpoint;

@@ -126,4 +126,6 @@ serviceMonitor:
   labels: {}
 alerts:
   enabled: false
+  # WarrenOldMessages fires when a message has waited longer than this. 0 leaves that alert out.
+  maxMessageAgeSeconds: 3600
   labels: {}

@@ -37,7 +37,7 @@ pub use warren_broker::operations::Actor;
 
 // The folders group the source by subject. Callers name these modules directly under the crate.
 pub use admin::{any_node, peer_commands, peers, wire};
-pub use clients::{connections, listener_health, logins};
+pub use clients::{connections, listener_health, logins, sessions};
 pub use metadata::{
     access, definitions, metadata_tree, migration, plans, policies, policy_changes, policy_effect, policy_preview,
     prune, topology, vhost_definitions, vhosts,

@@ -113,6 +113,10 @@ const LISTINGS: &[Command] = &[
                 "active",
                 "activity_status",
                 "arguments",
+                "user_provided_name",
+                "user",
+                "peer_host",
+                "connection",
             ],
             default: &[
                 "queue_name",
@@ -128,7 +132,7 @@ const LISTINGS: &[Command] = &[
     .within(60)
     .of(DIAGNOSTICS)
     .about("Lists consumers")
-    .runs(&async |c| listing(management::queues::consumers(c.broker()?, c.vhost(), c.timeout()).await?, "queues")),
+    .runs(&async |c| connections::list_consumers(c.state, c.request).await),
 ];
 
 const CLOSING: &[Command] = &[

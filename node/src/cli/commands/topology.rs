@@ -62,6 +62,8 @@ pub const COMMANDS: &[Command] = &[
                 "single_active_consumer_tag",
                 "single_active_consumer_pid",
                 "head_message_timestamp",
+                "oldest_message_age",
+                "oldest_unacknowledged_age",
                 "disk_reads",
                 "disk_writes",
                 "consumers",
@@ -118,19 +120,27 @@ pub const COMMANDS: &[Command] = &[
     .runs(&async |c| queues::attention(c.state, c.request).await),
     query(
         "list_unacknowledged",
-        &["queue"],
-        "Listing who holds deliveries of queue '{queue}' in vhost '{vhost}' ...",
+        &["queue?"],
+        "Listing who holds deliveries ...",
         Kind::Grid(&[
             "consumer_tag",
             "channel_pid",
             "messages_unacknowledged",
             "oldest_unacknowledged_age",
             "oldest_message",
+            "vhost",
+            "queue_name",
+            "user_provided_name",
+            "user",
+            "peer_host",
+            "connection",
         ]),
     )
     .within(60)
     .of(DIAGNOSTICS)
-    .about("Lists who holds a queue's unacknowledged messages, and since when")
+    .options(&["global"])
+    .prepare(input::queue_or_global)
+    .about("Lists who holds the unacknowledged messages of one queue or of all, and since when")
     .example("-p shop orders")
     .runs(&async |c| diagnosis::unacknowledged(c.state, c.request).await),
     query(

@@ -74,6 +74,15 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: Node {{ $pod }} uses more than 80% of its file descriptors.
+        {{- with int .Values.alerts.maxMessageAgeSeconds }}
+        - alert: WarrenOldMessages
+          # The maximum of all nodes, so that the alert stays the same when the queue's leader moves.
+          expr: max by (namespace, service) (rabbitmq_queue_oldest_message_age_seconds{{ $own }}) > {{ . }}
+          for: 5m
+          labels: { severity: warning }
+          annotations:
+            summary: A message has waited for more than {{ . }} seconds. `warren ctl list_queues name oldest_message_age` names its queue.
+        {{- end }}
         - alert: WarrenUnroutableMessages
           expr: increase(rabbitmq_channel_messages_unroutable_dropped_total{{ $own }}[5m]) > 0
           labels: { severity: warning }

@@ -25,7 +25,8 @@ use crate::stats::{Query, Row, ages, drops};
 pub async fn rows(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Vec<Row> {
     let unread = led.iter().filter(|(_, stats)| stats.ready > 0 && stats.consumers.is_empty());
     let unread: Vec<GroupId> = unread.map(|(group, _)| *group).collect();
-    let (heads, ages) = tokio::join!(broker.heads(unread), ages::oldest_messages(broker, led));
+    let all = Vec::from_iter(led);
+    let (heads, ages) = tokio::join!(broker.heads(unread), ages::oldest_messages(broker, &all));
     let heads: HashMap<GroupId, Head> = heads.into_iter().collect();
     let view = broker.metadata().projections().load();
     let row = |(group, stats): &(GroupId, QueueStats)| {

@@ -3,3 +3,4 @@
 pub mod connections;
 pub mod listener_health;
 pub mod logins;
+pub mod sessions;

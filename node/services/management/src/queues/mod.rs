@@ -37,9 +37,11 @@ pub use selector::Selector;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The columns that come from the nodes' statistics, because a queue's own reply lacks them.
-const STATISTICS: [&str; 8] = [
+const STATISTICS: [&str; 10] = [
     drops::TOTAL,
     stats::HEAD_TIMESTAMP,
+    stats::MESSAGE_AGE,
+    stats::UNACKNOWLEDGED_AGE,
     "consumer_capacity",
     "consumer_utilisation",
     "disk_reads",
@@ -195,7 +197,8 @@ pub async fn add_statistics(
 
     let metadata = process.broker()?.metadata();
     let key_of = |queue: &QueueInfo| Some(metadata.queue_target(vhost, &queue.name)?.group.0.to_string());
-    let query = Query::all(stats::Kind::Queues).only(queues.iter().filter_map(key_of)).fields(&fields);
+    let kind = if fields.contains(&stats::MESSAGE_AGE) { stats::Kind::QueueDetails } else { stats::Kind::Queues };
+    let query = Query::all(kind).only(queues.iter().filter_map(key_of)).fields(&fields);
     let mut report = stats::gather(process, query).await?;
 
     for queue in queues {

@@ -52,6 +52,7 @@ pub fn of_sessions(broker: &Broker, query: &Query) -> Vec<Row> {
         let mut view = json!({
             "name": connection.name(), "user": connection.info.user, "protocol": protocol(&connection),
             "node": broker.name(), "peer_host": peer.ip().to_canonical(), "peer_port": peer.port(),
+            "connection": pid(broker, &connection),
         });
         add_names(&mut view, &connection);
         Some(query.row(key.clone(), view))

@@ -3,7 +3,7 @@
 //! Each node reports a [`Row`] for the objects that it knows something about. Rows with the same key are merged: fields
 //! come from the one node that owns the object, and readings add up.
 
-pub(crate) mod ages;
+pub mod ages;
 mod clients;
 mod coverage;
 pub(crate) mod drops;
@@ -28,7 +28,7 @@ use crate::{Code, Error, Process, Result, disk, message_groups, peers, unacknowl
 
 pub use coverage::Coverage;
 pub use node::{PROCESS_LIMIT, client_sockets, link_key};
-pub use queues::{HEAD_TIMESTAMP, consumer_capacity};
+pub use queues::{HEAD_TIMESTAMP, MESSAGE_AGE, UNACKNOWLEDGED_AGE, consumer_capacity};
 pub use reading::{CHURN, DEPTHS, IO_TIMES, MESSAGES, RESOURCES, Range, Ranges, Reading, SERVED, TRAFFIC};
 
 /// The objects to report on, and what their rows are keyed by.

@@ -25,6 +25,10 @@ const HEADS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The field with the `timestamp` property of a queue's first ready message.
 pub const HEAD_TIMESTAMP: &str = "head_message_timestamp";
+/// The field with the seconds for which a queue's oldest message has waited. Only queue details have it.
+pub const MESSAGE_AGE: &str = "oldest_message_age";
+/// The field with the most seconds for which a consumer has held a delivery. A queue has it only if a query names it.
+pub const UNACKNOWLEDGED_AGE: &str = "oldest_unacknowledged_age";
 
 type Led = [(GroupId, QueueStats)];
 
@@ -53,6 +57,9 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         // Only `list_queues` has these columns, and it asks for them by name.
         if query.names("exclusive_consumer_pid") {
             counts["exclusive_consumer_pid"] = json!(exclusive.map(|consumer| session_pid(broker, consumer.session)));
+        }
+        if query.names(UNACKNOWLEDGED_AGE) {
+            counts[UNACKNOWLEDGED_AGE] = ages::oldest_unacknowledged(stats).into();
         }
         let is_in_classic_store = queue.kind == QueueKind::Classic && !queue.is_replicated();
         if is_in_classic_store && (query.names("disk_reads") || query.names("disk_writes")) {
@@ -122,11 +129,11 @@ pub async fn head_timestamps(broker: &Broker, query: &Query, led: &Led) -> Vec<R
 #[warren_env::boxed]
 pub async fn heads(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
     let timestamps: HashMap<_, _> = broker.head_timestamps(with_ready_messages(led)).await.into_iter().collect();
-    let ages = ages::oldest_messages(broker, led).await;
+    let ages = ages::oldest_messages(broker, &Vec::from_iter(led)).await;
     let row = |group: &GroupId| {
         let view = json!({
             HEAD_TIMESTAMP: timestamps.get(group),
-            "oldest_message_age": ages.get(group).map(|age| age.seconds),
+            MESSAGE_AGE: ages.get(group).map(|age| age.seconds),
             "oldest_message_age_is_lower_bound": ages.get(group).is_some_and(|age| age.is_lower_bound),
         });
         query.row(group.0.to_string(), view)
@@ -186,7 +193,7 @@ fn consumer(broker: &Broker, queue: &QueueTarget, stats: &ConsumerStats) -> Valu
         view["messages_unacknowledged"] = held.into();
     }
     if let Some(seconds) = ages::oldest_delivery(stats) {
-        view["oldest_unacknowledged_age"] = seconds.into();
+        view[UNACKNOWLEDGED_AGE] = seconds.into();
     }
     view["exclusive"] = stats.exclusive.into();
     view["queue"] = json!({"name": &*queue.name, "vhost": &*queue.vhost});
