@@ -10,6 +10,7 @@ pub mod backup;
 mod client_side;
 pub(crate) mod commands;
 mod connectivity;
+mod consumer_watch;
 mod definitions;
 mod document;
 mod dry_run;

@@ -116,14 +116,15 @@ fn check_values(command: &Command, args: &Map<String, Value>) -> Result<(), Usag
     {
         return Err(UsageError::InvalidNumber { option: "from", text: revision.clone() });
     }
-    for name in ["limit", "per-connection-delay", "iterations", "number", "duration"]
+    for name in ["limit", "per-connection-delay", "iterations", "number", "duration", "wait-for-consumers"]
         .into_iter()
         .filter(|name| command.options.contains(name))
     {
-        if let Some(Value::String(text)) = args.get(name)
+        // The value `true` has become a flag by now.
+        if let Some(text) = args.get(name).map(|value| value.as_str().unwrap_or("true"))
             && text.parse::<u32>().is_err()
         {
-            return Err(UsageError::InvalidNumber { option: name, text: text.clone() });
+            return Err(UsageError::InvalidNumber { option: name, text: text.to_owned() });
         }
     }
     if let Some(Value::String(unit)) = args.get("unit")

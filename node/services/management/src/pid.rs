@@ -20,6 +20,16 @@ impl Pid {
     pub fn new(node: impl Into<String>, incarnation: u64, number: u64) -> Self {
         Pid { node: node.into(), incarnation, number }
     }
+
+    /// The name of the object's node.
+    pub fn node(&self) -> &str {
+        &self.node
+    }
+
+    /// Tells the run of that node from its earlier and later ones.
+    pub fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
 }
 
 impl fmt::Display for Pid {

@@ -63,8 +63,13 @@ pub const COMMANDS: &[Command] = &[
     .of(UPGRADE)
     .within(600)
     .about("Restarts all nodes in turn, with the installed binary and configuration")
-    .options(&["accept-pause"])
-    .meanings(&[("accept-pause", "Lets queues and metadata without a spare voter pause while their nodes restart")]),
+    .options(&["accept-pause", "wait-for-consumers", "accept-lost-consumers"])
+    .defaults(&[("wait-for-consumers", "60")])
+    .meanings(&[
+        ("accept-pause", "Lets queues and metadata without a spare voter pause while their nodes restart"),
+        ("wait-for-consumers", "Seconds that consumers have to come back after each node, at most `--timeout`"),
+        ("accept-lost-consumers", "Warns of queues whose consumers do not come back, and goes on"),
+    ]),
     command(
         "post_upgrade",
         &[],
