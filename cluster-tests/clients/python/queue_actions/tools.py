@@ -28,8 +28,9 @@ def ctl(case: Case, *words: str, fails: str = "") -> str:
 
 def export(case: Case, queue: str, *options: str, status: int = 0, says: str = "") -> list[dict[str, Any]]:
     """The lines of `warren messages export`."""
-    words = [word for word in command(case, "export", queue, *options) if word != "-q"]
-    return [json.loads(line) for line in run_ctl(words, tool="messages", status=status, says=says).stdout.splitlines()]
+    verbose = [word for word in case.nodes[-1]["ctl"] if word != "-q"]
+    done = run_ctl(verbose, "export", "-p", case.vhost, queue, *options, tool="messages", status=status, says=says)
+    return [json.loads(line) for line in done.stdout.splitlines()]
 
 
 def api(case: Case, method: str, path: str, status: int = 200, user: str = "guest", **body: Any) -> Any:
