@@ -179,10 +179,9 @@ impl Mirroring {
         let stats = self.alarms.stats();
         let free = measured.ok().flatten().or(stats.disk_free).unwrap_or(u64::MAX);
 
-        let kept_free = stats.disk_limit.saturating_add(stats.disk_reserved).saturating_add(DISK_MARGIN);
         let usable = stats.memory_limit - stats.memory_limit / MEMORY_MARGIN_DIVISOR;
         let spare = Room {
-            disk: free.saturating_sub(kept_free),
+            disk: stats.disk_above_limit(free).saturating_sub(DISK_MARGIN),
             memory: usable.saturating_sub(stats.memory_used.unwrap_or_default()),
         };
         Report { spare: if self.alarms.own().is_empty() { spare } else { Room::default() }, claimed }

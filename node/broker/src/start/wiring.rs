@@ -205,7 +205,7 @@ impl Shared {
         Arc::new(SpoolDirectory::new(&self.config.queues_data, move || {
             // Measure the free space anew, since the disk alarm's last measurement can be seconds old.
             let Some(stats) = alarms.upgrade().map(|alarms| alarms.stats()) else { return Ok(0) };
-            Ok(warren_files::free_space(&parent)?.saturating_sub(stats.disk_limit).saturating_sub(stats.disk_reserved))
+            Ok(stats.disk_above_limit(warren_files::free_space(&parent)?))
         }))
     }
 

@@ -54,6 +54,13 @@ pub struct ResourceStats {
     pub disk_reserved: u64,
 }
 
+impl ResourceStats {
+    /// How many of a disk's `free` bytes can be written before the disk alarm is set.
+    pub fn disk_above_limit(&self, free: u64) -> u64 {
+        free.saturating_sub(self.disk_limit).saturating_sub(self.disk_reserved)
+    }
+}
+
 /// The alarms of all nodes, as this one knows them.
 #[derive(warren_env::SendSync)]
 pub struct Alarms {
