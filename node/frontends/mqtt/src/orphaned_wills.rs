@@ -146,6 +146,8 @@ impl Mqtt {
             Ok(false) if self.broker.metadata().is_standby_vhost(vhost) => return Ok(()),
             Ok(_) => _ = self.broker.stats().totals::<MqttStats>().orphaned_wills.fetch_add(1, Relaxed),
             Err(fault) if fault.reason == Reason::SESSION_TAKEN_OVER => return Ok(()),
+            // Drop the will, because these failures last: its user may not publish it, its exchange takes no messages,
+            // or its record is invalid. An absent queue or a slow metadata store causes no error here.
             Err(fault) => tracing::warn!(vhost, client_id, reason = fault.text, "will not published"),
         }
         self.write(vhost, vec![MqttWill::delete(vhost, client_id, revision)]).await
