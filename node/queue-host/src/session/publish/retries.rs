@@ -17,6 +17,9 @@ use crate::route::Route;
 
 /// The memory of a refused message, without its [`Outcome`].
 const ENTRY_BYTES: usize = 96;
+/// What a session may use although the node's account is spent, so that other sessions cannot make it repeat messages.
+/// It is enough for twice a shovel's default prefetch. Waiting for room is no option: only retries free the account.
+const RESERVE_BYTES: usize = 256 << 10;
 
 /// Cryptographic, since a collision would keep a message from some of its queues.
 type Digest = [u8; 32];
@@ -30,7 +33,8 @@ fn digest(message: &QueuedMessage) -> Digest {
 struct Outcome {
     accepted: BTreeSet<GroupId>,
     refused: BTreeSet<GroupId>,
-    _charge: Charge,
+    /// In the node's account, and in the session's own.
+    _charges: [Charge; 2],
 }
 
 impl Outcome {
@@ -71,11 +75,14 @@ pub struct Retries {
     last_number: u64,
     latest: Option<Arc<Outcome>>,
     meter: Meter,
+    /// Charges the entries of `refused` to `meter`.
     charge: Charge,
+    /// The memory of this session's outcomes.
+    outcomes: Meter,
 }
 
 impl Retries {
-    /// While `meter` is spent, refusals are forgotten, and their retries go to all queues.
+    /// While `meter` is spent, refusals beyond [`RESERVE_BYTES`] are forgotten, and their retries go to all queues.
     pub fn new(meter: &Meter) -> Self {
         Retries {
             attempts: BTreeMap::new(),
@@ -84,6 +91,7 @@ impl Retries {
             latest: None,
             meter: meter.clone(),
             charge: meter.charge(0),
+            outcomes: Meter::new(usize::MAX),
         }
     }
 
@@ -135,10 +143,14 @@ impl Retries {
         }
     }
 
+    fn has_room(&self) -> bool {
+        !self.meter.is_spent() || self.charge.bytes() + self.outcomes.used() < RESERVE_BYTES
+    }
+
     fn remember_if_refused(&mut self, Attempt { subject, queues, failures }: Attempt) {
         let refusals = failures.iter().filter(|failure| failure.cause != Cause::Deleted);
         let refused: BTreeSet<GroupId> = refusals.map(|failure| failure.group).collect();
-        if refused.is_empty() || self.meter.is_spent() {
+        if refused.is_empty() || !self.has_room() {
             return;
         }
 
@@ -152,7 +164,7 @@ impl Retries {
         let outcome = self.latest.get_or_insert_with(|| {
             // Count each id twice, because the nodes of a B-tree may be only half full.
             let bytes = 3 * ENTRY_BYTES + 2 * size_of::<GroupId>() * (accepted.len() + refused.len());
-            Arc::new(Outcome { accepted, refused, _charge: self.meter.charge(bytes) })
+            Arc::new(Outcome { accepted, refused, _charges: [self.meter.charge(bytes), self.outcomes.charge(bytes)] })
         });
         self.last_number += 1;
         self.refused.insert((digest, self.last_number), Arc::clone(outcome));
@@ -209,11 +221,19 @@ mod tests {
     }
 
     #[test]
-    fn without_memory_a_retry_goes_to_all_queues() {
-        let retries = &mut Retries::new(&Meter::new(ENTRY_BYTES));
-        attempt(retries, 1, &[1, 2], &[2]);
-        attempt(retries, 2, &[1, 2], &[2]);
-        assert_eq!(attempt(retries, 2, &[1, 2], &[]), [1, 2]);
+    fn a_spent_account_forgets_only_the_refusals_beyond_a_sessions_reserve() {
+        let meter = Meter::new(ENTRY_BYTES);
+        let greedy = &mut Retries::new(&meter);
+        let last = RESERVE_BYTES / ENTRY_BYTES + 1;
+        for bytes in 1..=last {
+            attempt(greedy, bytes, &[1, 2], &[2]);
+        }
+        assert_eq!(attempt(greedy, last, &[1, 2], &[]), [1, 2]);
+        assert_eq!(attempt(greedy, 2_000, &[1, 2], &[]), [2]);
+
+        let neighbour = &mut Retries::new(&meter);
+        attempt(neighbour, 1, &[1, 2], &[2]);
+        assert_eq!(attempt(neighbour, 1, &[1, 2], &[]), [2]);
     }
 
     #[test]
