@@ -44,6 +44,8 @@ pub struct Sessions {
     queue_drops: QueueDrops,
     shards: [Mutex<FxHashMap<u64, EventSender>>; SHARDS],
     connections: Mutex<HashMap<u64, EventSender>>,
+    /// The ids of the sessions that hold publishes for a queue that cannot be reached.
+    holding: Mutex<FxHashSet<u64>>,
     is_stopping: AtomicBool,
     calls: Mutex<FxHashMap<u64, oneshot::Sender<ToSession>>>,
 }
@@ -66,6 +68,7 @@ impl Sessions {
             queue_drops: QueueDrops::default(),
             shards: std::array::from_fn(|_| Mutex::default()),
             connections: Mutex::default(),
+            holding: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             calls: Mutex::default(),
         }
@@ -192,6 +195,23 @@ impl Sessions {
     /// The connection that has the session with this id.
     pub fn connection_of(&self, session: u64) -> Option<u64> {
         self.shard(session).lock().get(&session)?.connection()
+    }
+
+    /// Records whether a session holds publishes for a queue that cannot be reached.
+    pub(crate) fn set_holding(&self, session: SessionRef, is_holding: bool) {
+        let mut holding = self.holding.lock();
+        if is_holding {
+            holding.insert(session.id);
+        } else {
+            holding.remove(&session.id);
+        }
+    }
+
+    /// The connections whose sessions hold publishes for a queue that cannot be reached. Copies for QoS 0 subscribers
+    /// do not count, because they hold up no publisher.
+    pub fn holding_connections(&self) -> FxHashSet<u64> {
+        let sessions = self.holding.lock().clone();
+        sessions.into_iter().filter_map(|session| self.connection_of(session)).collect()
     }
 
     /// The connection ended.

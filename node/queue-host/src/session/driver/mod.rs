@@ -95,6 +95,8 @@ pub(super) struct Driver {
     turns: SendAdmission,
     /// Copies of messages, one for each queue, that were gathered since all were last sent.
     gathered: usize,
+    /// Whether the node's registry lists the session as holding publishes. With this copy, only a change takes a lock.
+    is_holding: bool,
 }
 
 impl Driver {
@@ -115,6 +117,7 @@ impl Driver {
             events,
             turns: SendAdmission::default(),
             gathered: 0,
+            is_holding: false,
         }
     }
 
@@ -134,6 +137,13 @@ impl Driver {
     /// How long the broker has held back the input of the session's connection, in all.
     pub fn input_held_for(&self, now: Instant) -> Duration {
         self.events.input_holds().total(now)
+    }
+
+    /// Tells a drain of this node whether the session holds publishes for a queue that cannot be reached.
+    fn report_holding(&mut self, is_holding: bool) {
+        if std::mem::replace(&mut self.is_holding, is_holding) != is_holding {
+            self.router.sessions().set_holding(self.id(), is_holding);
+        }
     }
 
     /// See [`waker`](super::Session::waker).
@@ -229,6 +239,7 @@ impl Driver {
 impl Drop for Driver {
     fn drop(&mut self) {
         self.turns.leave(&self.router, self.id());
+        self.report_holding(false);
         for session in self.identities() {
             self.router.sessions().unregister(session);
         }

@@ -146,7 +146,9 @@ impl Driver {
         self.router.queue_transport().to_queues(&mut self.requests.list);
 
         let waits = self.streams.has_deferred();
-        self.turns.report(&self.router, self.id(), self.streams.load(), waits);
+        let load = self.streams.load();
+        self.report_holding(load.holding > 0);
+        self.turns.report(&self.router, self.id(), load, waits);
         if !waits && !self.streams.has_dirty() {
             self.gathered = 0;
         }

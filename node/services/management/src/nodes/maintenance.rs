@@ -91,7 +91,7 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
     // Wait for shovels and federation links, which stop by themselves, before closing client connections. Those that
     // are connected to this node still need their confirms.
     await_closed(|| broker.parameters().extension().is_none_or(|extension| extension.worker_states().is_empty())).await;
-    let blocked = count_held(broker, HoldReason::blocks);
+    let blocked = count_blocked(broker);
     let staying = shut_out_clients(process, broker).await?;
     *drained = true;
     drop(drained);
@@ -112,17 +112,34 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
     Ok(Drained { moved: leaders.moved, kept: leaders.kept, connections, warnings })
 }
 
-/// The number of connections whose publishes wait for a reason that `matches`.
-fn count_held(broker: &Broker, matches: fn(HoldReason) -> bool) -> usize {
-    broker.connections().list().iter().filter(|connection| connection.hold_reason().is_some_and(matches)).count()
+/// The number of connections that an alarm or a quota blocks.
+fn count_blocked(broker: &Broker) -> usize {
+    let connections = broker.connections().list();
+    connections.iter().filter(|connection| connection.hold_reason().is_some_and(HoldReason::blocks)).count()
+}
+
+/// Whether a client is held behind publishes for an absent node. Clients of busy queues show the same hold reason, but
+/// their input is about to be read.
+fn has_held_client(broker: &Broker) -> bool {
+    let budget = broker.sessions().budget();
+    if budget.held_publishes.used() == 0 {
+        return false;
+    }
+
+    // A publish can also wait before it reaches its session: for room in a backlog, or as a large message that is half
+    // received. Any held client may then be the one that waits.
+    let waits_before_session = broker.router().may_lack_room() || budget.intake.has_paused();
+    let holding = broker.sessions().holding_connections();
+    broker.connections().list().iter().any(|connection| {
+        connection.hold_reason() == Some(HoldReason::Queues)
+            && (waits_before_session || holding.contains(&connection.id))
+    })
 }
 
 /// Waits while clients are held behind publishes for an absent node. Closing them would discard the rest of their input.
 async fn await_held_clients(broker: &Broker, consequence: &str) -> Result<()> {
     let deadline = Instant::now() + BACKLOG_PATIENCE;
-    while broker.sessions().budget().held_publishes.used() > 0
-        && count_held(broker, |reason| reason == HoldReason::Queues) > 0
-    {
+    while has_held_client(broker) {
         if Instant::now() >= deadline {
             let cause = "clients of this node have sent publishes that wait for an unavailable queue";
             return Err(refusal(cause, consequence));
