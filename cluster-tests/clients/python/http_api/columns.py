@@ -93,8 +93,8 @@ def add_forwarding(case: Case) -> None:
 def add_amqp_clients(case: Case, stack: ExitStack, tls: ssl.SSLContext) -> None:
     node = case.nodes[0]
     options = pika.SSLOptions(tls, "localhost")
-    named = {"connection_name": "columns"}
-    parameters = pika.ConnectionParameters("127.0.0.1", node["amqps"], case.vhost, ssl_options=options, heartbeat=0, client_properties=named)
+    parameters = pika.ConnectionParameters("127.0.0.1", node["amqps"], case.vhost, ssl_options=options, heartbeat=0)
+    parameters.client_properties = {"connection_name": "columns"}
     channel = stack.enter_context(pika.BlockingConnection(parameters)).channel()
     channel.queue_declare("own", exclusive=True)
     channel.basic_qos(prefetch_count=1)
