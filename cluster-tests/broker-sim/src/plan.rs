@@ -63,6 +63,8 @@ pub struct Plan {
     pub segment_bytes: Option<usize>,
     /// The nodes' buffers are [small](crate::bounds).
     pub small_bounds: bool,
+    /// The cluster is a primary or its [standby](crate::standby).
+    pub is_site: bool,
     pub net_ticktime_ms: u64,
     pub consumer_disconnected_timeout_ms: u64,
     /// The longest pause before an outbox tries a full target again.
@@ -231,6 +233,7 @@ impl Plan {
             writeback_ms: pick(rng, &[1_000, 5_000, 30_000]),
             segment_bytes: pick(rng, &[None, Some(SMALLEST_SEGMENT_BYTES), Some(32 << 10)]),
             small_bounds: false,
+            is_site: false,
             net_ticktime_ms: pick(rng, &[3_000, 8_000, DEFAULT_TIMEOUT_MS]),
             consumer_disconnected_timeout_ms: pick(rng, &[1_000, 5_000, DEFAULT_TIMEOUT_MS]),
             // The default of three minutes would only make runs longer.

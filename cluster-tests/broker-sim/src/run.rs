@@ -77,6 +77,9 @@ pub fn run(
             Script::SlowRequester
             | Script::StoppedRequester
             | Script::LargeBesideMinority
+            | Script::FullAccounts
+            | Script::ExportWithoutRoom
+            | Script::DrainBesideBusyClient
             | Script::SensorsBesideFullDisk
             | Script::WorkersBesideFullDisk
             | Script::SensorsWithoutMajority,
@@ -292,6 +295,7 @@ fn held_memory(world: &World) -> Option<String> {
             ("bytes of intake", budget.intake.used()),
             ("bytes of dead letters", budget.dead_letters.used()),
             ("bytes of conversions", budget.conversions.used()),
+            ("bytes of exported pages", budget.exports.used()),
         ];
         let (account, used) = accounts.into_iter().find(|(_, used)| *used > 0)?;
         Some(format!("{host} holds {used} {account} without any client"))

@@ -134,6 +134,8 @@ pub enum Script {
     QuietQueueInStall,
     /// Disks that are slow together move no leader, and an election among them ends
     AllDisksSlow,
+    /// A classic queue on a stalled disk confirms what its consumer has acknowledged, and nothing else
+    ConsumedInStall,
     /// A node with a slow disk routes to queues that were just declared, and paces no declaration
     RepliesToNewQueues,
     /// On slow disks, the metadata's traffic grows in proportion to the declarations
@@ -198,6 +200,12 @@ pub enum Script {
     DrainBesideBacklog,
     /// A node refuses a drain while a client is held behind its publishes for a restarting node
     DrainBesideHeldClient,
+    /// A client of a slow queue does not count as held, although another client has a publish for a restarting node
+    DrainBesideBusyClient,
+    /// Commits, a shovel's refusals, deduplication keys and exports fill their accounts, and nothing is lost
+    FullAccounts,
+    /// An export that finds no room is refused after 90 s, and an abandoned one frees its room
+    ExportWithoutRoom,
     /// A consumer's timeout does not run while the broker holds back its acknowledgements
     HeldWorker,
     /// A large message for a queue without a majority holds up no other, even beside a silent QoS 0 subscriber
@@ -303,6 +311,7 @@ impl Script {
             Script::LeaderSlow => crate::grey::scripts::leader_slow(&world).await,
             Script::OwnNodeSlow => crate::grey::scripts::own_node_slow(&world).await,
             Script::QuietQueueInStall => crate::grey::scripts::quiet_queue_in_stall(&world).await,
+            Script::ConsumedInStall => crate::grey::scripts::consumed_in_stall(&world).await,
             Script::AllDisksSlow => crate::grey::scripts::all_disks_slow(&world).await,
             Script::RepliesToNewQueues => crate::grey::scripts::replies_to_new_queues(&world).await,
             Script::LinkLostInLine => crate::crowd::lose_link_in_line(&world).await,
@@ -335,6 +344,9 @@ impl Script {
             Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
             Script::DrainBesideBacklog => leavers::pressure::drain_beside_backlog(&world).await,
             Script::DrainBesideHeldClient => leavers::pressure::drain_beside_held_client(&world).await,
+            Script::DrainBesideBusyClient => leavers::pressure::drain_beside_busy_client(&world).await,
+            Script::FullAccounts => crate::bounds::services::fill_accounts(&world).await,
+            Script::ExportWithoutRoom => crate::bounds::exports::without_room(&world).await,
             Script::HeldWorker => leavers::pressure::held_worker(&world).await,
             Script::LargeBesideMinority => crate::bounds::loads::beside_minority(&world).await,
             Script::SlowRequester => crate::bounds::replies::slow_requester(&world).await,

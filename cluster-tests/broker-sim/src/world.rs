@@ -115,6 +115,11 @@ impl World {
         self.rng.borrow_mut().fork()
     }
 
+    /// A stream of random numbers that takes none from the world's, so that its user shifts no other client's draws.
+    pub fn independent_rng(&self) -> Rng {
+        Rng::with_seed(!self.rng.borrow().get_seed())
+    }
+
     pub fn one_in(&self, n: u64) -> bool {
         self.number(0..n) == 0
     }

@@ -539,6 +539,34 @@ fn a_backlog_obeys_alarms_and_outlasts_a_drain() {
 }
 
 #[test]
+fn a_busy_client_does_not_hold_up_a_drain() {
+    passes("run 1 --script drain-beside-busy-client");
+}
+
+/// Runs a seed, and fails unless it has filled the accounts that the workloads leave alone.
+fn fills_the_accounts_of_services(arguments: &str) {
+    let summary = simulate(arguments).unwrap();
+    for account in ["commits", "refusals", "deduplication", "scans", "exports"] {
+        assert!(summary.contains(&format!(" filled.{account} ")), "{account} was not filled: {summary}");
+    }
+}
+
+#[test]
+fn full_accounts_of_services_lose_and_repeat_nothing() {
+    fills_the_accounts_of_services("run 1 --script full-accounts");
+}
+
+#[test]
+fn a_seed_with_small_bounds_fills_the_accounts_of_services() {
+    fills_the_accounts_of_services("run 4019");
+}
+
+#[test]
+fn an_export_without_room_is_refused_in_the_end() {
+    passes("run 1 --script export-without-room");
+}
+
+#[test]
 fn a_held_worker_does_not_time_out() {
     passes("run 1 --script held-worker");
 }

@@ -2,13 +2,14 @@
 //!
 //! A full buffer has to slow its source, so small bounds excuse nothing in the ledger. Further clients bring what the
 //! workloads lack: [large messages](loads), a consumer without a prefetch limit, [direct replies](replies) for a
-//! slow requester, and [commits, deduplication keys and listings](services).
+//! slow requester, slow [exports], and [commits, refusals, deduplication keys and listings](services).
 //!
 //! A run reports the buffers that it has filled, and a sweep names those that no run has.
 
+pub mod exports;
 pub mod loads;
 pub mod replies;
-mod services;
+pub mod services;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -41,6 +42,7 @@ pub fn are_small(seed: u64) -> bool {
 /// Gives a host small buffers.
 pub fn shrink(host: &Host, plan: &Plan) {
     let deduplication_keys = services::deduplication_keys(plan);
+    let is_site = plan.is_site;
     host.attach(Arc::new(Tuning::<Budget>(Box::new(move |budget| {
         budget.publishes = Meter::new(4 << 10);
         budget.deliveries = Meter::new(4 << 10);
@@ -58,6 +60,10 @@ pub fn shrink(host: &Host, plan: &Plan) {
         budget.conversions = Reservations::new(1 << 10);
         budget.listings = Reservations::new(1 << 10);
         budget.replies = Meter::new(1 << 10);
+        // The account of exports also sets the largest message that a standby can copy.
+        if !is_site {
+            exports::shrink(budget);
+        }
         if let Some(keys) = deduplication_keys {
             budget.deduplication = KeyBudget::new(keys * Deduplication::KEY_BYTES as usize);
         }

@@ -1,5 +1,6 @@
-//! Clients that put load on the accounts of atomic commits, refusals, deduplication keys and listings.
+//! Clients that fill the accounts of atomic commits, refusals, deduplication keys and listings.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -8,15 +9,16 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 use warren_management::listings::ListingPermit;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{BasicAck, FieldTable, Properties, TxCommit, TxSelect};
+use warren_proto::amqp091::{BasicAck, FieldTable, Properties, QueueDelete, TxCommit, TxSelect};
 
+use super::exports;
 use crate::clients::receiver::{Mode, Receiver};
 use crate::clients::sender::{publish, publish_with};
-use crate::clients::{Queue, connect};
+use crate::clients::{Queue, connect, short};
 use crate::forwarding;
 use crate::health::Needs;
 use crate::leavers::fill;
-use crate::leavers::scripts::take;
+use crate::leavers::scripts::{finish, take};
 use crate::plan::Plan;
 use crate::trace::violation;
 use crate::workloads::Workload;
@@ -33,10 +35,10 @@ const KEYS: usize = 32;
 /// The longest that the clients below may take. They run before the first fault.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The deduplication keys that a node has room for, unless a workload relies on its keys. A node forgets keys beyond
-/// its limit by design.
+/// The deduplication keys that a node has room for, unless clients send duplicates and rely on their keys. A node
+/// forgets keys beyond its limit by design. Drawn queues may lose theirs, because each of their messages has a new key.
 pub fn deduplication_keys(plan: &Plan) -> Option<usize> {
-    (!plan.draws_features && !plan.workloads.contains(&Workload::Deduplication)).then_some(KEYS)
+    (!plan.is_site && !plan.workloads.contains(&Workload::Deduplication)).then_some(KEYS)
 }
 
 pub async fn start(world: &Rc<World>) {
@@ -45,17 +47,20 @@ pub async fn start(world: &Rc<World>) {
     if world.plan.upgrade.is_some() || world.plan.stays_on_legacy_store || !world.one_in(3) {
         return;
     }
-    let filling = async {
-        commit(world).await?;
-        shovel_to_short_queue(world).await?;
-        if deduplication_keys(&world.plan).is_some() {
-            exceed_keys(world).await?;
-        }
-        Attempt::Ok(())
-    };
-    if let Err(error) = timeout(PATIENCE, filling).await.unwrap_or_else(|late| Err(late.into())) {
-        violation!("a client of the small accounts failed: {error}");
+    if let Err(error) = timeout(PATIENCE, fill_accounts(world)).await.unwrap_or_else(|late| Err(late.into())) {
+        return violation!("a client of the small accounts failed: {error}");
     }
+    world.spawn_duty(exports::keep_exporting(Rc::clone(world)));
+}
+
+/// Fills the accounts in turn, and checks what each does while it is full.
+pub async fn fill_accounts(world: &World) -> Attempt {
+    commit(world).await?;
+    shovel_to_short_queue(world).await?;
+    if deduplication_keys(&world.plan).is_some() {
+        exceed_keys(world).await?;
+    }
+    exports::exceed_accounts(world, world.independent_rng().usize(..world.plan.nodes)).await
 }
 
 async fn await_ready(world: &World, queue: &str, count: u32) -> Attempt {
@@ -87,45 +92,62 @@ async fn commit(world: &World) -> Attempt {
     await_ready(world, RESULTS, JOB_COUNT).await
 }
 
-/// A fan-out has one full queue. The shovel retries its messages, and the other queue gets each of them once.
+/// A fan-out has one full queue, whose first refusal fills the account. The shovel retries the refused messages, and
+/// each queue gets each message once.
 async fn shovel_to_short_queue(world: &World) -> Attempt {
-    let short = json!({"x-queue-type": "quorum", "x-max-length": 1, "x-overflow": "reject-publish"});
+    // A quorum queue would take the whole first batch, although that exceeds its limit.
+    let arguments = json!({"x-queue-type": "classic", "x-max-length": 1, "x-overflow": "reject-publish"});
     let exchange = json!({"vhost": "/", "name": SHORT, "type": "fanout", "durable": true});
     let shovel = json!({"src-uri": "amqp://", "src-queue": SOURCE, "dest-uri": "amqp://", "dest-exchange": SHORT});
     fill(0, &Queue::new(SOURCE, QueueKind::Quorum, 3), JOB_COUNT).await?;
     let definitions = json!({
         "exchanges": [exchange],
-        "queues": [forwarding::queue(SHORT, short)],
+        "queues": [forwarding::queue(SHORT, arguments)],
         "bindings": [forwarding::binding(SHORT, SHORT), forwarding::binding(SHORT, RESULTS)],
         "parameters": [forwarding::parameter("shovel", SHORT, shovel)],
     });
     forwarding::import(world, 0, &definitions).await?;
 
     await_ready(world, RESULTS, 2 * JOB_COUNT).await?;
+    // Read nothing until the shovel has retried in vain.
+    sleep(Duration::from_secs(1)).await;
     let mut reader = Receiver::open(0, SHORT, Mode::Consume, 1, 0).await?;
-    crate::leavers::scripts::finish(&mut reader, JOB_COUNT).await?;
+    let mut jobs = finish(&mut reader, JOB_COUNT).await?;
+    jobs.sort_unstable();
+    assert_eq!(jobs, Vec::from_iter(0..JOB_COUNT), "the full queue did not get each message once");
     reader.exchange(Duration::from_millis(200)).await?;
     assert_eq!(world.queue_stats(RESULTS).await?.ready, u64::from(2 * JOB_COUNT), "a retry was delivered twice");
-    forwarding::shovels::delete(world, SHORT).await
+
+    forwarding::shovels::delete(world, SHORT).await?;
+    connect(0).await?.call(QueueDelete { queue: short(SHORT), ..Default::default() }).await?;
+    Ok(())
 }
 
-/// Publishes more keys than a node keeps. Every message is taken, and the node returns within its limit.
+/// Publishes more keys than a node keeps. Every message is taken, and the nodes return within their limits by
+/// forgetting the oldest keys.
 async fn exceed_keys(world: &World) -> Attempt {
     let mut client = connect(0).await?;
     Queue::new(KEYED, QueueKind::Quorum, 3).with("x-message-deduplication", true).declare(&mut client).await?;
     client.call(TxSelect {}).await?;
-    for key in 0..2 * KEYS {
-        let headers = Some(FieldTable::new().with("x-deduplication-header", key as i64));
-        publish_with(&mut client, "", KEYED, &Bytes::new(), &Properties { headers, ..Properties::persistent() });
-    }
-    client.call(TxCommit {}).await?;
-    await_ready(world, KEYED, 2 * KEYS as u32).await?;
+    let mut count_after = async |keys: Range<usize>| {
+        for key in keys {
+            let headers = Some(FieldTable::new().with("x-deduplication-header", key as i64));
+            publish_with(&mut client, "", KEYED, &Bytes::new(), &Properties { headers, ..Properties::persistent() });
+        }
+        client.call(TxCommit {}).await?;
+        Attempt::Ok(world.queue_stats(KEYED).await?.ready as usize)
+    };
+    assert_eq!(count_after(0..2 * KEYS).await?, 2 * KEYS, "a message with a new key was dropped");
 
-    let (broker, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
-    let keys = &broker.sessions().budget().deduplication;
-    while keys.used() > keys.limit() {
-        sleep(Duration::from_millis(50)).await;
+    for node in &world.nodes {
+        let (broker, _) = node.borrow().broker().ok_or("the node is down")?;
+        let keys = &broker.sessions().budget().deduplication;
+        while keys.used() > keys.limit() {
+            sleep(Duration::from_millis(50)).await;
+        }
     }
+    assert_eq!(count_after(3 * KEYS / 2..2 * KEYS).await?, 2 * KEYS, "a recent key was forgotten");
+    assert_eq!(count_after(0..1).await?, 2 * KEYS + 1, "the oldest key was kept");
     Ok(())
 }
 

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
+use warren_broker::HoldReason;
+use warren_management::maintenance;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::BasicQos;
 
@@ -61,6 +63,27 @@ pub async fn drain_beside_held_client(world: &World) -> Attempt {
     steady.call(BasicQos::default()).await?;
     sleep(Duration::from_secs(3)).await;
     assert_eq!(world.queue_stats(UPLOADS).await?.ready, UPLOAD_COUNT);
+    Ok(())
+}
+
+/// One client has a publish for a restarting node but is not held, and another is held only by a slow queue. Closing
+/// them discards no input that waits for that node, so the check that precedes a drain passes.
+pub async fn drain_beside_busy_client(world: &World) -> Attempt {
+    restart_uploads(world, 40_000).await?;
+    let mut idle = connect_without_heartbeats(HOLDER).await?;
+    publish(&mut idle, "", UPLOADS, &"upload".into());
+    idle.call(BasicQos::default()).await?;
+
+    inject(world, Fault::SlowDisk, 1, 20_000).await;
+    let mut busy = connect_without_heartbeats(HOLDER).await?;
+    (0..100).for_each(|_| publish(&mut busy, "", JOBS, &vec![0; 10_000].into()));
+    assert!(timeout(Duration::from_secs(1), busy.call(BasicQos::default())).await.is_err(), "it was not held");
+
+    world.operate(HOLDER, |broker| async move { maintenance::await_publishes(&broker, "No drain").await }).await?;
+    let (broker, _) = world.nodes[HOLDER].borrow().broker().ok_or("the node is down")?;
+    let connections = broker.connections().list();
+    let is_busy = connections.iter().any(|connection| connection.hold_reason() == Some(HoldReason::Queues));
+    assert!(is_busy && broker.sessions().budget().held_publishes.used() > 0, "the check waited for the busy client");
     Ok(())
 }
 

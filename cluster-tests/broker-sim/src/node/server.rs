@@ -40,6 +40,13 @@ impl CallHandler for Admin {
     fn call(&self, call: IncomingCall, replies: Replies) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         Box::pin(async move {
             let broker = self.0.broker.get().and_then(Weak::upgrade);
+            if let Some(broker) = broker.as_ref().filter(|_| call.method == warren_backup::METHOD) {
+                match crate::bounds::exports::serve(Arc::clone(broker), call.payload).await {
+                    Ok(reply) => _ = replies.send(reply).await,
+                    Err(error) => replies.fail(error.word(), error.message).await,
+                }
+                return;
+            }
             let request = serde_json::from_slice(&call.payload).ok();
             if let Some((broker, request)) = broker.as_ref().zip(request.as_ref())
                 && call.method.ends_with(warren_queue_jobs::COMMAND)

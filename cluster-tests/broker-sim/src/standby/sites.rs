@@ -50,6 +50,7 @@ impl Site {
             upgrade: None,
             departure: None,
             workloads: Vec::new(),
+            is_site: true,
             ..drawn
         };
         for fault in &mut plan.faults {
