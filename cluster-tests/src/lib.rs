@@ -31,7 +31,7 @@ pub use load::Load;
 pub use netns::{can_isolate, isolated};
 pub use node::{Node, Stop};
 pub use ports::PortBlock;
-pub use program::{Program, Running, Verdict, clients_directory, python_binary};
+pub use program::{Program, Running, Verdict, clients_directory, node_modules_directory, python_binary};
 pub use pytest::Pytest;
 pub use shared::SharedCluster;
 

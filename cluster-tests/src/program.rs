@@ -27,6 +27,11 @@ pub fn python_binary() -> PathBuf {
     environment_directory().join("python/bin/python")
 }
 
+/// The libraries for Node.js that `make setup` installed, for `NODE_PATH`.
+pub fn node_modules_directory() -> PathBuf {
+    environment_directory().join("node/node_modules")
+}
+
 pub(crate) fn python() -> Command {
     let mut command = Command::new(python_binary());
     // Container images often turn the bytecode cache off, and each test would then compile its cases again.
@@ -55,7 +60,7 @@ impl Program {
         let directory = clients_directory().join("node");
         let mut command = Command::new("node");
         command.current_dir(&directory).arg(directory.join(file));
-        command.env("NODE_PATH", environment_directory().join("node/node_modules"));
+        command.env("NODE_PATH", node_modules_directory());
         Program { name: file.to_owned(), command }
     }
 

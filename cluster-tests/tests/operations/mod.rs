@@ -3,6 +3,7 @@
 mod command_line;
 mod deployment;
 mod local_cluster;
+mod lost_consumers;
 mod maintenance;
 mod operators;
 mod perf;
@@ -11,3 +12,5 @@ mod probes;
 mod rolling_restart;
 mod runbook;
 mod try_command;
+mod try_programs;
+mod try_signals;

@@ -20,7 +20,7 @@ fn is_empty(directory: &Path) -> bool {
     fs::read_dir(directory).unwrap().next().is_none()
 }
 
-fn has_ended(pid: &str) -> bool {
+pub(super) fn has_ended(pid: &str) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, |stat| stat.contains(") Z "))
 }
 
@@ -31,11 +31,18 @@ fn program_of(page: &str) -> String {
     rest.split_once("```").unwrap().0.to_owned()
 }
 
-/// Returns the exit status and the report.
+/// Drills Python text. Returns the exit status and the report.
 fn drill(options: &[&str], program: &str) -> (Option<i32>, Value) {
+    drill_command(options, |command| {
+        command.arg(python_binary()).args(["-c", program]);
+    })
+}
+
+/// Drills the program whose words `add_program` appends.
+pub(super) fn drill_command(options: &[&str], add_program: impl FnOnce(&mut Command)) -> (Option<i32>, Value) {
     let directory = tempfile::tempdir().unwrap();
     let mut command = warren_try(directory.path());
-    command.args(options).args(["--json", "--"]).arg(python_binary()).args(["-c", program]);
+    add_program(command.args(options).args(["--json", "--"]));
     let Output { status, stdout, stderr } = command.output().unwrap();
 
     println!("{}", String::from_utf8_lossy(&stderr));
@@ -43,7 +50,7 @@ fn drill(options: &[&str], program: &str) -> (Option<i32>, Value) {
     (status.code(), serde_json::from_slice(&stdout).expect("the output is the report alone"))
 }
 
-fn results(report: &Value) -> Vec<&str> {
+pub(super) fn results(report: &Value) -> Vec<&str> {
     report["faults"].as_array().unwrap().iter().map(|fault| fault["result"].as_str().unwrap()).collect()
 }
 
@@ -131,7 +138,7 @@ fn a_consumer_that_ignores_a_cancel_fails_for_that_reason() {
     assert_eq!((status, results(&report)), (Some(1), vec!["not_recovered"]), "{report}");
     assert_eq!(
         report["problems"][0]["text"],
-        "The consumer of `orders` did not subscribe again after it was cancelled."
+        "The consumer of `orders` did not subscribe again within 1 s after it was cancelled."
     );
     assert_eq!(report["risks"][0]["risk"], "no_prefetch_limit");
 }

@@ -32,6 +32,11 @@ pub fn is_in_foreground() -> bool {
     read_stat(getpid()).is_some_and(|stat| stat.pgrp == stat.tpgid)
 }
 
+/// Whether this process has a controlling terminal. It loses that when the terminal closes.
+pub fn has_terminal() -> bool {
+    read_stat(getpid()).is_some_and(|stat| stat.tty_nr != 0)
+}
+
 /// Whether this process ignores a signal, as one that `nohup` has started ignores SIGHUP.
 pub fn ignores(signal: Signal) -> bool {
     let status = Process::myself().and_then(|process| process.status());

@@ -1,15 +1,14 @@
 //! The nodes of one run, in a temporary directory.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use tokio::time::sleep;
 use warren_broker::membership::contacts;
 
@@ -114,19 +113,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts the user's command with the nodes' addresses, and tells the janitor of it.
-    pub fn spawn_command(&mut self, words: &[OsString], adjust: impl FnOnce(&mut Command)) -> Result<Child, Error> {
-        let program = words.first().cloned().unwrap_or_default();
-        let mut command = Command::new(&program);
-        command.args(words.iter().skip(1)).envs(&self.variables);
-        adjust(&mut command);
-
-        self.janitor.expect_command();
-        let child = command.spawn();
-        self.janitor.set_command(child.as_ref().ok().map(Pid::from_child));
-        child.map_err(|error| Error::Command(program, error))
-    }
-
     /// The failure of a node that has ended otherwise than by an orderly stop.
     pub fn failure(&mut self, index: usize) -> Option<Error> {
         let node = &mut self.nodes[index];
@@ -137,7 +123,7 @@ impl Cluster {
     /// Stops the nodes in order.
     pub async fn stop(&mut self) {
         for node in &mut self.nodes {
-            // An interrupted drill may have left it frozen.
+            // A drill that ended with an error may have left it frozen.
             node.signal(Signal::CONT);
             node.terminate();
         }

@@ -3,42 +3,32 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
-use std::os::unix::process::ExitStatusExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::fs::{FileType, fstat};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Error;
 use super::cluster::Cluster;
+use super::job::Job;
 use super::signals::{Signals, exit_status};
 use crate::local_cluster::{self, Node};
 use crate::process::status;
 
 /// Runs the command with this process's input, output and terminal. Returns its exit status.
 pub async fn run(cluster: &mut Cluster, words: &[OsString], signals: &mut Signals) -> Result<u8, Error> {
-    let mut exits = signal(SignalKind::child())?;
-    let mut command = cluster.spawn_command(words, |_| {})?;
-    let mut reported = BTreeSet::new();
-    loop {
-        let ended = command.try_wait()?;
-        report_failures(cluster, &mut reported);
-        if let Some(ended) = ended {
-            cluster.janitor.set_command(None);
-            let code = ended.code().and_then(|code| u8::try_from(code).ok());
-            return Ok(code.unwrap_or_else(|| exit_status(ended.signal().unwrap_or_default())));
+    // Only the foreground's group may read the terminal. Anywhere else, a group of its own keeps a signal to this
+    // process's group from reaching the command both directly and through this process.
+    let job = Job::start(cluster, words, |command| {
+        if !status::is_in_foreground() {
+            command.process_group(0);
         }
+    })?;
 
-        // The broker stays until the command has ended, since that may need the broker to tidy up.
-        tokio::select! {
-            _ = exits.recv() => {}
-            signal = signals.next() => {
-                // A terminal has sent its Ctrl-C to the command too, and many programs abort at a second one.
-                if signal != Signal::INT || !status::is_in_foreground() {
-                    let _ = kill_process(Pid::from_child(&command), signal);
-                }
-            }
-        }
-    }
+    let mut reported = BTreeSet::new();
+    let ended = job.wait(cluster, signals, |cluster| report_failures(cluster, &mut reported)).await?;
+    let code = ended.code().and_then(|code| u8::try_from(code).ok());
+    Ok(code.unwrap_or_else(|| exit_status(ended.signal().unwrap_or_default())))
 }
 
 /// Prints the addresses for a test fixture, which ends the run by closing the pipe or by ending itself.
@@ -62,9 +52,21 @@ pub async fn serve_until_input_closes(cluster: &mut Cluster, signals: &mut Signa
         tokio::select! {
             _ = exits.recv() => {}
             _ = &mut closed => return Ok(0),
-            signal = signals.next() => return Ok(exit_status(signal.as_raw())),
+            received = signals.arrival() => {
+                signals.take();
+                // Ctrl-C is meant for the script at the other end of the pipe, whose teardown may need the broker.
+                if !(received.is_from_terminal && has_piped_input()) {
+                    return Ok(exit_status(received.signal.as_raw()));
+                }
+            }
         }
     }
+}
+
+/// Node.js gives its children sockets where others give them pipes.
+fn has_piped_input() -> bool {
+    let kind = fstat(io::stdin()).map(|stat| FileType::from_raw_mode(stat.st_mode));
+    matches!(kind, Ok(FileType::Fifo | FileType::Socket))
 }
 
 /// Shows the log of each node that has newly failed. The run goes on, since a test may kill a node on purpose.

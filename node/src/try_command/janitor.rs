@@ -2,7 +2,7 @@
 //!
 //! The janitor reads a pipe from `warren try`, which closes when that process ends in any way. It then kills the
 //! command and the nodes, and removes the directory. The nodes are members of the janitor's process group from their
-//! first moment. The command needs the terminal's group, so its process id is sent through the pipe.
+//! first moment. The command is in another group, so its process id is sent through the pipe.
 
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -87,12 +87,9 @@ pub fn work(directory: &Path, keep: bool) {
         return;
     }
 
-    if last_line.as_deref() == Some(STARTING) {
-        let variable = format!("WARREN_DATA_DIR={}/", directory.display());
-        status::with_variable(&variable).for_each(kill_family);
-    }
-    if let Some(command) = last_line.and_then(|line| line.parse().ok()).filter(|id| *id > 1).and_then(Pid::from_raw) {
-        kill_family(command);
+    let command = last_line.as_ref().and_then(|line| line.parse().ok()).filter(|id| *id > 1).and_then(Pid::from_raw);
+    if command.is_some() || last_line.as_deref() == Some(STARTING) {
+        kill_command(command, directory);
     }
     kill_family(getpid());
     if !keep {
@@ -100,8 +97,23 @@ pub fn work(directory: &Path, keep: bool) {
     }
 }
 
+/// The processes that have inherited the variables of the run in this directory. This finds the command's children
+/// also after their parents have ended.
+pub fn started_in(directory: &Path) -> Vec<Pid> {
+    let variable = format!("WARREN_DATA_DIR={}/", directory.display());
+    status::with_variable(&variable).collect()
+}
+
+/// Kills the command of the run in this directory with its children, and waits until they have ended.
+pub fn kill_command(command: Option<Pid>, directory: &Path) {
+    if let Some(command) = command {
+        kill_family(command);
+    }
+    started_in(directory).into_iter().for_each(kill_family);
+}
+
 /// Kills the [family](status::family) of a process, but for the caller, and waits until it has ended.
-pub fn kill_family(root: Pid) {
+fn kill_family(root: Pid) {
     let began = Instant::now();
     let mut dying: Vec<Pid> = Vec::new();
     loop {

@@ -8,6 +8,7 @@ mod command;
 mod configuration;
 mod drill;
 mod janitor;
+mod job;
 mod signals;
 
 use std::ffi::OsString;
@@ -15,6 +16,8 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
+
+use rustix::process::Signal;
 
 use crate::local_cluster::{self, MAX_NODES, Ports};
 use crate::process::exit::Exit;
@@ -96,6 +99,13 @@ enum Error {
          to localhost:5672 with --default-ports, and keeps running"
     )]
     EndedEarly(ExitStatus),
+    #[error(
+        "no fault could be judged. A drill needs a program that keeps running, and that consumes or publishes every \
+         few seconds. The report says what each fault lacked"
+    )]
+    NothingJudged,
+    #[error("interrupted by signal {}", .0.as_raw())]
+    Interrupted(Signal),
     #[error(transparent)]
     Nodes(#[from] local_cluster::Error),
     #[error(transparent)]
@@ -111,6 +121,7 @@ impl Error {
             Error::Configuration(_) => Exit::Config as u8,
             Error::Command(_, error) if error.kind() == io::ErrorKind::NotFound => 127,
             Error::Command(..) => 126,
+            Error::Interrupted(signal) => signals::exit_status(signal.as_raw()),
             _ => Exit::Unavailable as u8,
         }
     }
@@ -150,8 +161,13 @@ async fn run_until_end(options: &Options) -> Result<u8, Error> {
 
     let mut cluster = tokio::select! {
         started = Cluster::start(options) => started?,
-        signal = signals.next() => return Ok(signals::exit_status(signal.as_raw())),
+        received = signals.arrival() => return Ok(signals::exit_status(received.signal.as_raw())),
     };
+    // The start ends with an import that blocks. A Ctrl-C during it would never reach the command.
+    if let Some(received) = signals.peek() {
+        return Ok(signals::exit_status(received.signal.as_raw()));
+    }
+
     let status = match (&options.faults, options.command.is_empty()) {
         (Some(faults), _) => Ok(drill::run(&mut cluster, options, faults, &mut signals).await),
         (None, false) => command::run(&mut cluster, &options.command, &mut signals).await,
@@ -162,7 +178,7 @@ async fn run_until_end(options: &Options) -> Result<u8, Error> {
     if options.keep {
         tokio::select! {
             () = cluster.stop() => {}
-            _ = signals.next() => {}
+            _ = signals.arrival() => {}
         }
     }
     status

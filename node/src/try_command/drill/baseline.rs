@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::recording::{Activity, Connection, Consumer, Sample};
+use super::recording::{Activity, Connection, Consumer, Name, Queue, Sample};
 
 /// Seconds for which a connection or a consumer must have lasted.
-const WINDOW: f64 = 5.0;
+pub const WINDOW: f64 = 5.0;
 /// Seconds after which a program that keeps changing, or does nothing, is taken as it is.
 pub const MAX_SETTLING: f64 = 15.0;
 /// An activity is steady once it shows in this many samples, over this many seconds.
@@ -21,6 +21,8 @@ pub struct Baseline {
     pub consumers: BTreeSet<Consumer>,
     /// Each steady activity with its longest pause in seconds.
     pub activities: BTreeMap<Activity, f64>,
+    /// The queues of those consumers and activities, with the bindings that have lasted.
+    pub queues: BTreeMap<Name, Queue>,
 }
 
 impl Baseline {
@@ -41,7 +43,22 @@ impl Baseline {
             let is_steady = times.len() >= STEADY_SAMPLES && latest - first >= STEADY_SPAN && goes_on;
             is_steady.then(|| (activity.clone(), pause))
         };
-        Baseline { connections, consumers, activities: activities(samples).into_iter().filter_map(steady).collect() }
+        let activities: BTreeMap<Activity, f64> = activities(samples).into_iter().filter_map(steady).collect();
+
+        let consumed = consumers.iter().map(|consumer| &consumer.queue);
+        let used: BTreeSet<&Name> = consumed.chain(activities.keys().filter_map(Activity::queue)).collect();
+        let queues = used.into_iter().filter_map(|name| last.queue(name));
+        let queues = queues.map(|queue| (queue.name.clone(), with_lasting_bindings(queue, samples))).collect();
+        Baseline { connections, consumers, activities, queues }
+    }
+
+    /// A consumer of the queue, and their number.
+    pub fn consumers_by_queue(&self) -> BTreeMap<&Name, (&Consumer, usize)> {
+        let mut queues = BTreeMap::new();
+        for consumer in &self.consumers {
+            queues.entry(&consumer.queue).or_insert((consumer, 0)).1 += 1;
+        }
+        queues
     }
 
     /// Whether the program does anything but hold connections.
@@ -73,11 +90,18 @@ pub fn is_settled(samples: &[Sample]) -> bool {
     last.at - first.at >= if is_steady { WINDOW } else { MAX_SETTLING }
 }
 
-/// Whether a program that has connected has gone without an activity for longer than a steady one can pause.
-pub fn has_paused(activity: &Activity, samples: &[Sample]) -> bool {
-    let connected = samples.iter().find(|sample| sample.shows_program()).map(|sample| sample.at);
-    let latest = times_of(activity, samples).pop().or(connected);
-    latest.zip(samples.last()).is_some_and(|(latest, last)| last.at - latest >= MAX_SETTLING)
+/// Leaves out the exchanges that the queue was not bound to throughout the window. Where its routing keys come and go,
+/// one of them stands for all.
+fn with_lasting_bindings(queue: &Queue, samples: &[Sample]) -> Queue {
+    let earlier: Vec<&Queue> = window(samples).filter_map(|sample| sample.queue(&queue.name)).collect();
+    let mut queue = queue.clone();
+    queue.bindings.retain(|exchange, _| earlier.iter().all(|then| then.bindings.contains_key(exchange)));
+    for (exchange, keys) in &mut queue.bindings {
+        if earlier.iter().any(|then| then.bindings.get(exchange) != Some(&*keys)) {
+            *keys = keys.pop_first().into_iter().collect();
+        }
+    }
+    queue
 }
 
 fn window(samples: &[Sample]) -> impl Iterator<Item = &Sample> {

@@ -1,4 +1,6 @@
 //! Causes each fault and ends it again, while the samples go on.
+//!
+//! A signal only cuts the waits short, so that an interrupted fault ends like any other.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -108,7 +110,7 @@ impl Drill<'_> {
     }
 
     async fn alarm(&mut self, baseline: &Baseline, step: &str) -> Result<Injection, Error> {
-        if baseline.activities.keys().all(|activity| matches!(activity, Activity::Polling(_))) {
+        if !baseline.activities.keys().any(|it| matches!(it, Activity::Publishing(_) | Activity::Routing(_))) {
             return Ok(Injection::Skipped(Doubt::NoPublishing));
         }
         let status = self.admin.call(0, "status", Request::default()).await?.value;
@@ -127,7 +129,7 @@ impl Drill<'_> {
         for index in (first..count).chain(0..first) {
             if index != first {
                 self.pass(RESTART_PAUSE).await?;
-                if self.program.has_ended() {
+                if self.program.has_ended() || self.signals.peek().is_some() {
                     break;
                 }
             }
@@ -172,8 +174,8 @@ impl Drill<'_> {
         self.observer.away = Some(index);
         self.cluster.nodes[index].signal(Signal::STOP);
         let is_over = |drill: &Self| drill.program.has_ended() || verdict::is_whole_since(&drill.recording, began);
-        if self.watch(limit, |drill| is_over(drill) || sockets::are_abandoned(&sockets)).await? {
-            self.watch(FREEZE_MARGIN, is_over).await?;
+        if self.wait(limit, |drill| is_over(drill) || sockets::are_abandoned(&sockets)).await? {
+            self.wait(FREEZE_MARGIN, is_over).await?;
         }
 
         self.cluster.nodes[index].signal(Signal::CONT);
@@ -216,12 +218,12 @@ impl Drill<'_> {
 
     /// Lets time pass, unless the program ends.
     async fn pass(&mut self, time: Duration) -> Result<(), Error> {
-        self.watch(time, |drill| drill.program.has_ended()).await.map(drop)
+        self.wait(time, |drill| drill.program.has_ended()).await.map(drop)
     }
 
     /// Waits for a sample that shows a command's effect. If none does, the verdict says that nothing was touched.
     async fn await_sample(&mut self, shows: impl Fn(&Sample) -> bool) -> Result<(), Error> {
-        self.watch(CLOSE_TIMEOUT, |drill| drill.recording.after.last().is_some_and(&shows)).await.map(drop)
+        self.wait(CLOSE_TIMEOUT, |drill| drill.recording.after.last().is_some_and(&shows)).await.map(drop)
     }
 
     fn name(&self, index: usize) -> String {

@@ -1,19 +1,24 @@
 //! The drill: one fault at a time, and after each a wait for what the program did before it.
 //!
 //! The program is seen only through the nodes' statistics. The [observer] turns those into [samples](recording), from
-//! which the [baseline] and the [verdict] follow without any I/O. [`inject`] causes the faults with signals and with
-//! operators' commands, so a node has no code for the drill.
+//! which the [baseline] and the [verdict] follow without any I/O. A [control] run tells whether the program also stops
+//! without a fault. [`inject`] causes the faults with signals and with operators' commands, so a node has no code for
+//! the drill.
 
 mod admin;
 mod baseline;
+mod control;
 mod fault;
 mod inject;
+mod listing;
+mod missing;
 mod observer;
 mod program;
 mod recording;
 mod report;
 mod risks;
 mod sockets;
+mod stand_ins;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -24,23 +29,27 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::signals::{Signals, exit_status};
+use super::signals::Signals;
 use super::{Error, Options};
 use crate::process::exit::Exit;
 use crate::process::output;
 use admin::Admin;
 use baseline::Baseline;
+use control::Control;
 pub use fault::Fault;
 use inject::Injection;
 use observer::Observer;
 use program::Program;
-use recording::{Activity, Recording};
+use recording::{Ending, Recording};
 use report::Report;
 use risks::Inventory;
-use verdict::{Doubt, Verdict};
+use verdict::{Doubt, Problem, Verdict};
 
 /// The time between samples, and so the precision of the report's times.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// The most that one sample counts towards a time limit. A machine that stalls the drill stalls the program too, which
+/// must not run out of time for that.
+const MAX_SAMPLE_TIME: Duration = Duration::from_secs(1);
 /// The least time that a program gets for its start.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most that a long fault adds to the timeout. A client with exponential backoff may wait as long again as it has
@@ -50,10 +59,13 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much longer than before a program may take to end or to pause by itself.
 const LIFETIME_MARGIN: Duration = Duration::from_secs(10);
+/// How often a fault is repeated because some of the program's work has stopped by itself.
+const MAX_REPEATS: usize = 3;
 
 struct Drill<'a> {
     cluster: &'a mut Cluster,
     options: &'a Options,
+    signals: &'a mut Signals,
     admin: Admin,
     observer: Observer,
     program: Program,
@@ -72,24 +84,27 @@ pub async fn run(cluster: &mut Cluster, options: &Options, faults: &[Fault], sig
         admin,
         cluster,
         options,
+        signals,
         program: Program::default(),
         recording: Recording::default(),
         inventory: Inventory::default(),
-        report: Report::new(faults),
+        report: Report::new(faults, options.timeout),
     };
 
-    let outcome = tokio::select! {
-        outcome = drill.run_all(faults) => outcome.map(|()| Exit::Ok as u8),
-        signal = signals.next() => Ok(exit_status(signal.as_raw())),
-    };
+    let outcome = drill.run_all(faults).await;
+    let is_interrupted = matches!(outcome, Err(Error::Interrupted(_)));
     // End the program first, so that its last lines do not follow the report.
-    drill.program.stop(drill.cluster).await;
+    if is_interrupted {
+        drill.program.interrupt(drill.cluster, drill.signals).await;
+    } else {
+        drill.program.stop(drill.cluster).await;
+    }
 
     drill.report.risks.add_traffic(drill.observer.totals());
-    if drill.report.has_results() || outcome.is_ok() {
+    if drill.report.has_results() || is_interrupted {
         output::print(&if options.json { drill.report.json() } else { drill.report.text() });
     }
-    let status = outcome.unwrap_or_else(|error| {
+    let status = outcome.err().map_or(Exit::Ok as u8, |error| {
         complain!("Error: {error}");
         error.status()
     });
@@ -107,19 +122,20 @@ impl Drill<'_> {
             complain!("{step} {}", wording::outcome(&verdict));
 
             // The next fault needs a program that is whole again.
-            let needs_restart = matches!(verdict, Verdict::Failed(_) | Verdict::Unjudged(Doubt::OnlyIdle));
+            let needs_restart =
+                self.program.has_ended() || matches!(verdict, Verdict::Failed(_) | Verdict::Unjudged(Doubt::OnlyIdle));
             self.report.add(event, verdict);
             if needs_restart && index + 1 < faults.len() {
                 complain!("warren try: starting the program again");
                 self.restart_program().await?;
             }
         }
-        Ok(())
+        if self.report.has_judged_any() { Ok(()) } else { Err(Error::NothingJudged) }
     }
 
     /// Returns what was done, and how the program took it.
     async fn try_fault(&mut self, fault: Fault, step: &str) -> Result<(String, Verdict), Error> {
-        let mut has_checked_pace = false;
+        let mut repeats = 0;
         loop {
             self.settle().await?;
             let event = match self.inject(fault, step).await? {
@@ -129,53 +145,64 @@ impl Drill<'_> {
                     return Ok((String::new(), Verdict::Unjudged(doubt)));
                 }
             };
-            let age = self.program.lifetime();
             let verdict = self.await_recovery(fault).await?;
             let is_first_fault = !std::mem::replace(&mut self.program.has_had_fault, true);
+            let has_failed = matches!(verdict, Verdict::Failed(_));
 
-            // Publishing may have stopped because a batch was done. A new start tells.
-            let stalled = verdict::only_stalled(&verdict, &self.recording);
-            if !stalled.is_empty() && !std::mem::replace(&mut has_checked_pace, true) {
-                complain!("{step} the program has stopped its work; checking whether it also does so without a fault");
-                if !self.pauses_by_itself(&stalled, age).await? {
-                    return Ok((event, verdict));
+            // Work may be missing because it was done, as a batch or a warm-up is at some point. A new start tells.
+            if has_failed && !self.program.has_ended() && repeats < MAX_REPEATS {
+                complain!("{step} some work has not come back; checking whether it also stops without a fault");
+                let recording = std::mem::take(&mut self.recording);
+                let problems = self.caused_by_fault(&recording).await?;
+                if !problems.is_empty() {
+                    return Ok((event, verdict::failure(&recording, problems)));
                 }
-                complain!("{step} it does; repeating the fault during the pause");
+                complain!("{step} it does; repeating the fault now that it has stopped");
                 self.report.has_own_pauses = true;
                 self.program.has_had_fault = true;
+                repeats += 1;
                 continue;
             }
 
             // Status 0 may mean that the program gave up, or that its work was done. A new start tells which.
-            let lifetime = self.program.lifetime();
-            if !matches!(verdict, Verdict::Failed(_)) || !self.program.has_succeeded() {
+            if !self.program.has_succeeded() {
                 return Ok((event, verdict));
             }
-            if !is_first_fault {
+            if has_failed && !is_first_fault {
                 complain!("{step} the program has ended, perhaps with its work done; repeating with a new start");
                 self.restart_program().await?;
                 continue;
             }
-
-            complain!("{step} the program has ended; checking whether it also does so without a fault");
-            self.restart_program().await?;
-            self.watch(lifetime + LIFETIME_MARGIN, |drill| drill.program.has_ended()).await?;
-            if self.program.has_succeeded() {
-                self.program.has_had_fault = true;
-                return Ok((event, Verdict::Unjudged(Doubt::EndsByItself)));
-            }
+            let verdict = match (self.ends_by_itself().await?, has_failed) {
+                (true, true) => Verdict::Unjudged(Doubt::EndsByItself),
+                (false, false) => Verdict::Failed(vec![Problem::Exited(Ending::Status(0))]),
+                (true, false) | (false, true) => verdict,
+            };
             return Ok((event, verdict));
         }
     }
 
-    /// Starts the program again, and returns whether these activities stop before it is much older than `age`.
-    async fn pauses_by_itself(&mut self, activities: &[Activity], age: Duration) -> Result<bool, Error> {
+    /// Starts the program again, and returns the missing work of the recording that does not stop in that run too.
+    async fn caused_by_fault(&mut self, recording: &Recording) -> Result<Vec<Problem>, Error> {
+        // Work that ended before the program was back, or just after, cannot have been seen to recover.
+        let back = recording.after.iter().find(|sample| sample.at >= recording.ended_at && sample.shows_program());
+        let started_at = self.observer.now() - self.program.lifetime().as_secs_f64();
+        let age = back.map_or(recording.ended_at, |sample| sample.at) - started_at + LIFETIME_MARGIN.as_secs_f64();
+
         self.restart_program().await?;
-        let limit = age + LIFETIME_MARGIN + Duration::from_secs_f64(baseline::MAX_SETTLING);
-        let has_paused =
-            |drill: &Self| activities.iter().all(|activity| baseline::has_paused(activity, &drill.recording.after));
-        self.watch(limit, |drill| has_paused(drill) || drill.program.has_ended()).await?;
-        Ok(has_paused(self))
+        let control = Control::new(recording, self.observer.now() + age);
+        self.watch(Duration::MAX, |drill| drill.program.has_ended() || control.is_decided(&drill.recording.after))
+            .await?;
+        Ok(control.caused_by_fault(&self.recording.after))
+    }
+
+    /// Starts a program that has ended again, and returns whether it ends with status 0 before it is much older.
+    async fn ends_by_itself(&mut self) -> Result<bool, Error> {
+        complain!("warren try: the program has ended; checking whether it also does so without a fault");
+        let limit = self.program.lifetime() + LIFETIME_MARGIN;
+        self.restart_program().await?;
+        self.watch(limit, |drill| drill.program.has_ended()).await?;
+        Ok(self.program.has_succeeded())
     }
 
     async fn restart_program(&mut self) -> Result<(), Error> {
@@ -206,7 +233,7 @@ impl Drill<'_> {
             if !self.program.has_had_fault {
                 return Err(Error::EndedEarly(status));
             }
-            if !status.success() {
+            if !status.success() || !self.ends_by_itself().await? {
                 self.report.add_late_exit(program::ending(status));
             }
             complain!("warren try: the program has ended ({status}); starting it again");
@@ -243,14 +270,22 @@ impl Drill<'_> {
         Ok(verdict)
     }
 
-    /// Takes samples until `is_done`, or for `limit`. Returns whether it is done.
+    /// Like [`Self::wait`], but a signal ends the drill. It must not be called during a fault.
     async fn watch(&mut self, limit: Duration, is_done: impl Fn(&Self) -> bool) -> Result<bool, Error> {
-        let began = Instant::now();
+        let is_done = self.wait(limit, is_done).await?;
+        self.signals.peek().map_or(Ok(is_done), |received| Err(Error::Interrupted(received.signal)))
+    }
+
+    /// Takes samples until `is_done`, for `limit`, or until a signal has come. Returns whether it is done.
+    async fn wait(&mut self, limit: Duration, is_done: impl Fn(&Self) -> bool) -> Result<bool, Error> {
+        let mut elapsed = Duration::ZERO;
         while !is_done(self) {
-            if began.elapsed() >= limit {
+            if elapsed >= limit || self.signals.peek().is_some() {
                 return Ok(false);
             }
+            let began = Instant::now();
             self.take_sample().await?;
+            elapsed += began.elapsed().min(MAX_SAMPLE_TIME);
         }
         Ok(true)
     }

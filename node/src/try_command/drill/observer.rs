@@ -6,16 +6,20 @@ use std::time::Instant;
 use serde_json::Value;
 use warren_broker::stats::Metric;
 use warren_management::stats::{Kind, Query, Row};
-use warren_management::wire::Request;
+use warren_metastore::records::QueueKind;
 
-use super::admin::{Admin, in_vhost};
+use super::admin::Admin;
+use super::listing::{self, Listing};
 use super::recording::{Activity, Connection, Consumer, Name, Protocol, Sample};
 use crate::try_command::Error;
+
+/// The fields of a queue's row that count the messages which consumers have yet to settle.
+const DEPTHS: [&str; 2] = ["messages_ready", "messages_unacknowledged"];
 
 /// The counts of one activity.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
-    /// Publishes, or calls of `basic.get`.
+    /// Publishes, deliveries, acknowledgements, or calls of `basic.get`.
     pub requests: u64,
     pub confirms: u64,
     pub unroutable: u64,
@@ -30,11 +34,20 @@ pub struct Observer {
     readings: BTreeMap<(usize, Activity), Counts>,
     /// Sums over all nodes and their restarts.
     totals: BTreeMap<Activity, Counts>,
+    /// The queues that have had a consumer or an activity. Imported definitions may add thousands that have not.
+    used: BTreeSet<Name>,
 }
 
 impl Observer {
     pub fn new(admin: Admin) -> Self {
-        Observer { away: None, admin, began: Instant::now(), readings: BTreeMap::new(), totals: BTreeMap::new() }
+        Observer {
+            away: None,
+            admin,
+            began: Instant::now(),
+            readings: BTreeMap::new(),
+            totals: BTreeMap::new(),
+            used: BTreeSet::new(),
+        }
     }
 
     /// The clock of the samples.
@@ -53,13 +66,14 @@ impl Observer {
 
     pub async fn sample(&mut self) -> Result<Sample, Error> {
         let mut sample = Sample { at: self.now(), ..Sample::default() };
-        let away = self.away;
+        let nodes: Vec<usize> = (0..self.admin.node_count()).filter(|node| self.away != Some(*node)).collect();
+        let listing = listing::take(&self.admin, nodes[0]).await?;
+        let mut depths = BTreeMap::new();
         let mut subscriptions = Vec::new();
-        for node in (0..self.admin.node_count()).filter(|node| away != Some(*node)) {
-            let query = Query::all(Kind::Connections).fields(&["timeout", "protocol", "vhost", "user"]);
+        for node in nodes {
+            let query = Query::all(Kind::Connections).fields(&["timeout", "protocol", "user"]);
             let connections = self.admin.stats(node, query).await?;
-            sample.consumers.extend(self.qos0_subscribers(node, &connections).await?);
-            let has_streams = connections.iter().any(|row| Protocol::of(row.text("protocol")) == Protocol::Stream);
+            sample.consumers.extend(qos0_subscribers(&listing, node, &connections));
             sample.connections.extend(connections.into_iter().map(|row| {
                 let heartbeat = row.fields.get("timeout").and_then(Value::as_u64).unwrap_or_default();
                 Connection { pid: row.key, node, heartbeat }
@@ -70,7 +84,11 @@ impl Observer {
                     subscriptions.extend(consumers);
                 }
             }
-            for (activity, counts) in self.read_counters(node, has_streams).await? {
+
+            let exchanges = self.admin.stats(node, Query::all(Kind::Exchanges)).await?;
+            let queues = self.admin.stats(node, Query::all(Kind::Queues).fields(&DEPTHS)).await?;
+            depths.extend(queues.iter().filter_map(|row| Some((row.key.clone(), depth(row)?))));
+            for (activity, counts) in counters(&listing, &exchanges, &queues) {
                 if self.count(node, &activity, counts) {
                     sample.activities.insert(activity);
                 }
@@ -87,65 +105,24 @@ impl Observer {
                 sample.consumers.extend(own.map(|details| consumer(details, &client, node)));
             }
         }
+
+        let consumed = sample.consumers.iter().map(|consumer| &consumer.queue);
+        self.used.extend(consumed.chain(sample.activities.iter().filter_map(Activity::queue)).cloned());
+        for (key, mut listed) in listing.into_iter().filter(|(_, listed)| self.used.contains(&listed.queue.name)) {
+            // A stream keeps the messages that have been read, so its depth says nothing of work that waits.
+            listed.queue.has_messages = listed.kind != QueueKind::Stream.name() && depths.get(&key) != Some(&0);
+            sample.queues.push(listed.queue);
+        }
         Ok(sample)
-    }
-
-    /// An MQTT client's subscriptions with QoS 0 show only as a queue that it owns, and that has no consumer.
-    async fn qos0_subscribers(&self, node: usize, connections: &[Row]) -> Result<Vec<Consumer>, Error> {
-        let is_mqtt = |row: &&Row| Protocol::of(row.text("protocol")) == Protocol::Mqtt;
-        let vhosts: BTreeSet<&str> = connections.iter().filter(is_mqtt).map(|row| row.text("vhost")).collect();
-        let mut subscribers = Vec::new();
-        for vhost in vhosts {
-            // These columns come from the metadata, so the listing waits for no other node.
-            let columns = ["name", "type", "owner_pid"].map(str::to_owned).to_vec();
-            let queues = self.admin.call(node, "list_queues", Request { columns, ..in_vhost(vhost) }).await?.rows;
-            for queue in queues.into_iter().map(Value::Object).filter(|queue| queue["type"] == "MQTT QoS 0") {
-                let owner = connections.iter().find(|row| queue["owner_pid"] == row.key.as_str());
-                subscribers.extend(owner.map(|owner| Consumer {
-                    queue: Name { vhost: vhost.to_owned(), name: text(&queue["name"]) },
-                    session: owner.key.clone(),
-                    tag: String::new(),
-                    node,
-                    user: owner.text("user").to_owned(),
-                    protocol: Protocol::Mqtt,
-                    acknowledges: false,
-                    prefetch: 0,
-                }));
-            }
-        }
-        Ok(subscribers)
-    }
-
-    async fn read_counters(&self, node: usize, has_streams: bool) -> Result<Vec<(Activity, Counts)>, Error> {
-        let mut counters = Vec::new();
-        for row in self.admin.stats(node, Query::all(Kind::Exchanges)).await? {
-            let counts = Counts {
-                requests: reading(&row, Metric::Publish),
-                confirms: reading(&row, Metric::Confirm),
-                unroutable: reading(&row, Metric::DropUnroutable),
-            };
-            counters.extend(exchange_of_key(&row.key).map(|exchange| (Activity::Publishing(exchange), counts)));
-        }
-
-        for row in self.admin.stats(node, Query::all(Kind::Vhosts)).await? {
-            let gets = [Metric::Get, Metric::GetNoAck, Metric::GetEmpty].map(|metric| reading(&row, metric));
-            let polls = Counts { requests: gets.iter().sum(), ..Counts::default() };
-            counters.push((Activity::Polling(row.key.clone()), polls));
-            if has_streams {
-                let publishes = Counts { requests: reading(&row, Metric::Publish), ..Counts::default() };
-                counters.push((Activity::Streaming(row.key), publishes));
-            }
-        }
-        Ok(counters)
     }
 
     /// Adds what is new in a node's reading to the totals. Returns whether there were requests.
     fn count(&mut self, node: usize, activity: &Activity, now: Counts) -> bool {
-        // A virtual host has a row for its queues' depths, without counts, beside the row with its counts.
+        // A queue has a row for its depth, without counts, beside the row with its counts.
         if now.requests == 0 {
             return false;
         }
-        // A lower reading is that of an exchange which was deleted and declared again.
+        // A lower reading is that of an exchange or a queue which was deleted and declared again.
         let last = self.readings.insert((node, activity.clone()), now);
         let last = last.filter(|last| last.requests <= now.requests).unwrap_or_default();
 
@@ -155,6 +132,58 @@ impl Observer {
         total.unroutable += now.unroutable.saturating_sub(last.unroutable);
         now.requests > last.requests
     }
+}
+
+/// An MQTT client's subscriptions with QoS 0 show only as a queue that it owns, and that has no consumer.
+fn qos0_subscribers(listing: &Listing, node: usize, connections: &[Row]) -> Vec<Consumer> {
+    let queues = listing.values().filter(|listed| listed.kind == QueueKind::MqttQos0.name());
+    let subscribers = queues.filter_map(|listed| {
+        let owner = connections.iter().find(|row| row.key == listed.owner)?;
+        Some(Consumer {
+            queue: listed.queue.name.clone(),
+            session: owner.key.clone(),
+            tag: String::new(),
+            node,
+            user: owner.text("user").to_owned(),
+            protocol: Protocol::Mqtt,
+            acknowledges: false,
+            prefetch: 0,
+        })
+    });
+    subscribers.collect()
+}
+
+/// The readings in one node's rows of exchanges and queues.
+fn counters(listing: &Listing, exchanges: &[Row], queues: &[Row]) -> Vec<(Activity, Counts)> {
+    let mut counters = Vec::new();
+    for row in exchanges {
+        let counts = Counts {
+            requests: reading(row, Metric::Publish),
+            confirms: reading(row, Metric::Confirm),
+            unroutable: reading(row, Metric::DropUnroutable),
+        };
+        counters.extend(exchange_of_key(&row.key).map(|exchange| (Activity::Publishing(exchange), counts)));
+    }
+
+    for row in queues {
+        let Some(queue) = listing.get(&row.key).map(|listed| &listed.queue.name) else { continue };
+        let sum = |metrics: &[Metric]| Counts {
+            requests: metrics.iter().map(|metric| reading(row, *metric)).sum(),
+            ..Counts::default()
+        };
+        counters.extend([
+            (Activity::Routing(queue.clone()), sum(&[Metric::Publish])),
+            (Activity::Polling(queue.clone()), sum(&[Metric::Get, Metric::GetNoAck, Metric::GetEmpty])),
+            (Activity::Acknowledging(queue.clone()), sum(&[Metric::Ack])),
+            (Activity::Receiving(queue.clone()), sum(&[Metric::Deliver, Metric::DeliverNoAck])),
+        ]);
+    }
+    counters
+}
+
+/// `None` unless the row is from the queue's leader.
+fn depth(row: &Row) -> Option<u64> {
+    DEPTHS.iter().map(|field| row.fields.get(*field)?.as_u64()).sum()
 }
 
 fn consumer(details: &Value, client: &Row, node: usize) -> Consumer {

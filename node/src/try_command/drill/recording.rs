@@ -1,6 +1,6 @@
 //! What the drill has seen of a program. Times are seconds since the drill began.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,9 @@ pub struct Sample {
     pub connections: BTreeSet<Connection>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub consumers: BTreeSet<Consumer>,
+    /// The queues that it has used so far.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<Queue>,
     /// What it has done since the previous sample.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub activities: BTreeSet<Activity>,
@@ -35,6 +38,18 @@ impl Sample {
     /// A program that connects for each message may show only through its activities.
     pub fn shows_program(&self) -> bool {
         !self.connections.is_empty() || !self.activities.is_empty()
+    }
+
+    pub fn queue(&self, name: &Name) -> Option<&Queue> {
+        self.queues.iter().find(|queue| queue.name == *name)
+    }
+
+    pub fn consumers_of(&self, queue: &Name) -> usize {
+        self.consumers.iter().filter(|consumer| consumer.queue == *queue).count()
+    }
+
+    pub fn has_messages_in(&self, queue: &Name) -> bool {
+        self.queue(queue).is_some_and(|queue| queue.has_messages)
     }
 }
 
@@ -60,6 +75,18 @@ pub struct Consumer {
     pub acknowledges: bool,
     /// 0 is no limit.
     pub prefetch: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Queue {
+    pub name: Name,
+    /// Whether it is meant to go with its client, which may then declare another under a new name.
+    pub is_temporary: bool,
+    /// Whether messages wait for a delivery or an acknowledgement, or may do so since the queue has no leader to ask.
+    pub has_messages: bool,
+    /// The routing keys by exchange, without the default exchange.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub bindings: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// The name of a queue or an exchange.
@@ -98,16 +125,51 @@ impl Protocol {
     }
 }
 
-/// Work that shows only as a rising counter.
+/// Work that shows only as a rising counter. The order is that in which a report looks for a failure's cause.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Activity {
     /// Publishing to this exchange.
     Publishing(Name),
-    /// Publishing over the stream protocol, which has no exchanges, in this virtual host.
-    Streaming(String),
-    /// Calling `basic.get` in this virtual host.
-    Polling(String),
+    /// Publishing messages that reach this queue.
+    Routing(Name),
+    /// Calling `basic.get` on this queue.
+    Polling(Name),
+    /// Acknowledging messages of this queue.
+    Acknowledging(Name),
+    /// Receiving messages of this queue as its consumer.
+    Receiving(Name),
+}
+
+impl Activity {
+    pub fn queue(&self) -> Option<&Name> {
+        match self {
+            Activity::Publishing(_) => None,
+            Activity::Routing(queue)
+            | Activity::Polling(queue)
+            | Activity::Acknowledging(queue)
+            | Activity::Receiving(queue) => Some(queue),
+        }
+    }
+
+    /// The same activity on another queue.
+    pub fn with_queue(&self, queue: &Name) -> Activity {
+        match self {
+            Activity::Publishing(_) => self.clone(),
+            Activity::Routing(_) => Activity::Routing(queue.clone()),
+            Activity::Polling(_) => Activity::Polling(queue.clone()),
+            Activity::Acknowledging(_) => Activity::Acknowledging(queue.clone()),
+            Activity::Receiving(_) => Activity::Receiving(queue.clone()),
+        }
+    }
+
+    /// The queue without whose messages the activity cannot go on.
+    pub fn source(&self) -> Option<&Name> {
+        match self {
+            Activity::Acknowledging(queue) | Activity::Receiving(queue) => Some(queue),
+            Activity::Publishing(_) | Activity::Routing(_) | Activity::Polling(_) => None,
+        }
+    }
 }
 
 /// How a program's process ended.

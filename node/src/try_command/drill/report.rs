@@ -1,5 +1,6 @@
 //! The results of a drill, for people and as JSON.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use comfy_table::Table;
@@ -14,21 +15,32 @@ use super::wording::{self, Remedy};
 
 pub struct Report {
     pub risks: Risks,
-    /// A fault was repeated because the program's activities pause without one too.
+    /// A fault was repeated because some of the program's work stops without one too.
     pub has_own_pauses: bool,
     planned: Vec<Fault>,
+    /// The least wait for a recovery, in seconds.
+    timeout: u16,
     /// What was done and its verdict, for the planned faults that have been tried.
     results: Vec<(String, Verdict)>,
     /// What the program did before the first fault.
     program: Option<String>,
 }
 
+/// A problem as the report states it.
+struct Entry {
+    text: String,
+    faults: Vec<Fault>,
+    advice: String,
+    manual: &'static str,
+}
+
 impl Report {
-    pub fn new(planned: &[Fault]) -> Self {
+    pub fn new(planned: &[Fault], timeout: u16) -> Self {
         Report {
             risks: Risks::default(),
             has_own_pauses: false,
             planned: planned.to_vec(),
+            timeout,
             results: Vec::new(),
             program: None,
         }
@@ -58,6 +70,10 @@ impl Report {
         !self.results.is_empty()
     }
 
+    pub fn has_judged_any(&self) -> bool {
+        self.verdicts().any(|(_, verdict)| !matches!(verdict, Verdict::Unjudged(_)))
+    }
+
     pub fn has_failures(&self) -> bool {
         self.verdicts().any(|(_, verdict)| matches!(verdict, Verdict::Failed(_)))
     }
@@ -65,11 +81,11 @@ impl Report {
     pub fn text(&self) -> String {
         let mut text = format!("\n{}\n", self.table());
         let problems = self.problems();
-        for (index, (sentence, _, remedy)) in problems.iter().enumerate() {
+        for (index, problem) in problems.iter().enumerate() {
             let heading = if index == 0 { "\nProblems\n" } else { "" };
-            let _ = writeln!(text, "{heading}  {sentence}");
-            if problems.get(index + 1).is_none_or(|(_, _, next)| next != remedy) {
-                let _ = writeln!(text, "    {} See {}", remedy.advice, remedy.manual);
+            let _ = writeln!(text, "{heading}  {}", problem.text);
+            if problems.get(index + 1).is_none_or(|next| next.advice != problem.advice) {
+                let _ = writeln!(text, "    {} See {}", problem.advice, problem.manual);
             }
         }
 
@@ -87,7 +103,7 @@ impl Report {
             let result = result.to_lowercase().replace(' ', "_");
             json!({"fault": fault, "event": event, "result": result, "recovery_seconds": seconds})
         });
-        let problems = self.problems().into_iter().map(|(text, faults, Remedy { advice, manual })| {
+        let problems = self.problems().into_iter().map(|Entry { text, faults, advice, manual }| {
             json!({"text": text, "faults": faults, "remedy": advice, "manual": manual})
         });
         let risks = self.risks.found.iter().map(|(risk, names)| {
@@ -136,36 +152,55 @@ impl Report {
     }
 
     /// One sentence for each problem, however many faults led to it.
-    fn problems(&self) -> Vec<(String, Vec<Fault>, Remedy)> {
-        let mut groups: Vec<(&Problem, Vec<Fault>, Remedy)> = Vec::new();
+    fn problems(&self) -> Vec<Entry> {
+        let mut groups: Vec<(&Problem, Option<u16>, Remedy, Vec<Fault>)> = Vec::new();
         for (fault, verdict) in self.verdicts() {
             let Verdict::Failed(problems) = verdict else { continue };
+            // The drill has waited in vain only for a program that kept running.
+            let wait = (!problems.iter().any(|problem| matches!(problem, Problem::Exited(_)))).then_some(self.timeout);
             for problem in problems {
                 let remedy = wording::remedy(problem, fault);
                 // Compare the sentences, since those of MQTT leave out the queue, whose name may change at each start.
-                let is_same = |other: &Problem| wording::problem(other, &[]) == wording::problem(problem, &[]);
-                match groups.iter_mut().find(|(other, _, its_remedy)| is_same(other) && *its_remedy == remedy) {
-                    Some((_, faults, _)) if faults.contains(&fault) => {}
-                    Some((_, faults, _)) => faults.push(fault),
-                    None => groups.push((problem, vec![fault], remedy)),
+                let sentence = wording::problem(problem, wait, &[]);
+                let same = groups.iter_mut().find(|(other, its_wait, its_remedy, _)| {
+                    wording::problem(other, *its_wait, &[]) == sentence && *its_remedy == remedy
+                });
+                match same {
+                    Some((.., faults)) if faults.contains(&fault) => {}
+                    Some((.., faults)) => faults.push(fault),
+                    None => groups.push((problem, wait, remedy, vec![fault])),
                 }
             }
         }
-        groups
-            .into_iter()
-            .map(|(problem, faults, remedy)| (wording::problem(problem, &faults), faults, remedy))
-            .collect()
+
+        let entries = groups.into_iter().map(|(problem, wait, Remedy { advice, manual }, faults)| Entry {
+            text: wording::problem(problem, wait, &faults),
+            faults,
+            advice: if wait.is_some() { format!("{advice} {}", wording::WAIT_LONGER) } else { advice.to_owned() },
+            manual,
+        });
+        entries.collect()
     }
 
     fn doubts(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let mut lost_idle = Vec::new();
+        let mut quiet = BTreeSet::new();
         for (fault, verdict) in self.verdicts() {
             match verdict {
                 Verdict::Unjudged(doubt) => lines.push(format!("{fault}: {}", wording::doubt(*doubt))),
-                Verdict::Recovered { idle_connections_lost: 1.., .. } => lost_idle.push(fault.to_string()),
-                Verdict::Recovered { .. } | Verdict::Failed(_) => {}
+                Verdict::Recovered { idle_connections_lost, quiet_queues, .. } => {
+                    lost_idle.extend((*idle_connections_lost > 0).then(|| fault.to_string()));
+                    // Temporary queues have new names after each fault, so name those of one fault only.
+                    if quiet.is_empty() {
+                        quiet.clone_from(quiet_queues);
+                    }
+                }
+                Verdict::Failed(_) => {}
             }
+        }
+        if !quiet.is_empty() {
+            lines.push(wording::only_subscribed(&quiet));
         }
         if !lost_idle.is_empty() {
             lines.push(wording::idle_connections(&wording::list(lost_idle)));

@@ -6,13 +6,14 @@ use std::path::Path;
 use clap::ValueEnum as _;
 use serde::Deserialize;
 
-use super::baseline::{Baseline, has_paused, is_settled};
+use super::baseline::{Baseline, is_settled};
+use super::control::Control;
 use super::fault::Fault;
 use super::observer::Counts;
-use super::recording::{Activity, Connection, Consumer, Ending, Name, Protocol, Recording, Sample};
+use super::recording::{Activity, Connection, Consumer, Ending, Name, Protocol, Queue, Recording, Sample};
 use super::report::Report;
 use super::risks::{Inventory, Risk, Risks};
-use super::verdict::{Doubt, Problem, Verdict, has_recovered, judge, only_stalled};
+use super::verdict::{Doubt, Problem, Verdict, has_recovered, judge};
 use super::wording;
 
 /// A file that `--keep` has left, with the fault and the sentences that are right for it.
@@ -28,34 +29,72 @@ fn name(name: &str) -> Name {
     Name { vhost: "/".to_owned(), name: name.to_owned() }
 }
 
-/// One sample a second from the time `start`. In each word, a digit is a connection, a letter a consumer of that queue
-/// on the last connection, `+` a publish, and `.` nothing.
+/// One sample a second from the time `start`. In each word, a digit is a connection, `+` a publish, and `.` nothing.
+///
+/// A letter is a queue, which is temporary from `t` on. In lower case it has a consumer on the last connection. The
+/// signs after it say that the queue got a message (`>`), was polled (`?`), delivered one (`<`), had one acknowledged
+/// (`!`), has some left (`*`), or is bound to one exchange (`@`) or to another (`#`).
 fn samples(start: usize, timeline: &str) -> Vec<Sample> {
     let sample = |(second, word): (usize, &str)| {
         let mut sample = Sample { at: (start + second) as f64, ..Sample::default() };
         let mut session = String::new();
         for (place, sign) in word.char_indices() {
-            if sign.is_ascii_digit() {
-                session = sign.to_string();
-                sample.connections.insert(Connection { pid: session.clone(), node: 0, heartbeat: 60 });
-            } else if sign == '+' {
-                sample.activities.insert(Activity::Publishing(name("")));
-            } else if sign != '.' {
-                sample.consumers.insert(Consumer {
-                    queue: name(&sign.to_string()),
-                    session: session.clone(),
-                    tag: place.to_string(),
-                    node: 0,
-                    user: "guest".to_owned(),
-                    protocol: Protocol::Amqp091,
-                    acknowledges: true,
-                    prefetch: 0,
-                });
+            match sign {
+                '.' => {}
+                '+' => {
+                    sample.activities.insert(Activity::Publishing(name("")));
+                }
+                '0'..='9' => {
+                    session = sign.to_string();
+                    sample.connections.insert(Connection { pid: session.clone(), node: 0, heartbeat: 60 });
+                }
+                'a'..='z' | 'A'..='Z' => add_queue(&mut sample, sign, &session, place),
+                _ => describe_last_queue(&mut sample, sign, place),
             }
         }
         sample
     };
     timeline.split_whitespace().enumerate().map(sample).collect()
+}
+
+fn add_queue(sample: &mut Sample, letter: char, session: &str, place: usize) {
+    let queue = name(&letter.to_ascii_lowercase().to_string());
+    if sample.queue(&queue).is_none() {
+        let is_temporary = letter.to_ascii_lowercase() >= 't';
+        sample.queues.push(Queue { name: queue.clone(), is_temporary, has_messages: false, bindings: BTreeMap::new() });
+    }
+    if letter.is_ascii_lowercase() {
+        sample.consumers.insert(Consumer {
+            queue,
+            session: session.to_owned(),
+            tag: place.to_string(),
+            node: 0,
+            user: "guest".to_owned(),
+            protocol: Protocol::Amqp091,
+            acknowledges: true,
+            prefetch: 0,
+        });
+    }
+}
+
+fn describe_last_queue(sample: &mut Sample, sign: char, place: usize) {
+    let queue = sample.queues.last_mut().unwrap();
+    let activity = match sign {
+        '>' => Activity::Routing,
+        '?' => Activity::Polling,
+        '<' => Activity::Receiving,
+        '!' => Activity::Acknowledging,
+        '*' => {
+            queue.has_messages = true;
+            return;
+        }
+        '@' | '#' => {
+            queue.bindings.entry(sign.to_string()).or_default().insert(place.to_string());
+            return;
+        }
+        _ => panic!("a timeline has no sign {sign}"),
+    };
+    sample.activities.insert(activity(queue.name.clone()));
 }
 
 /// A program that does `steady` for six seconds, then `during` a fault, and `after` it.
@@ -70,9 +109,23 @@ fn recording(steady: &str, during: &str, after: &str) -> Recording {
 
 fn sentences(fault: Fault, recording: &Recording) -> Vec<String> {
     match judge(fault, recording) {
-        Verdict::Failed(problems) => problems.iter().map(|problem| wording::problem(problem, &[fault])).collect(),
+        Verdict::Failed(problems) => problems.iter().map(|problem| wording::problem(problem, None, &[fault])).collect(),
         verdict => vec![wording::outcome(&verdict)],
     }
+}
+
+/// A program that does `steady` until its connection is closed, and `then` for six seconds from a second later.
+fn closed(steady: &str, then: &str) -> Recording {
+    recording(steady, ".", &[then; 6].join(" "))
+}
+
+/// Its problems, each without the words on the fault. There are none exactly if the drill would stop waiting.
+fn problems(steady: &str, then: &str) -> Vec<String> {
+    let recording = closed(steady, then);
+    let cut = |sentence: &String| Some(sentence.strip_suffix(" after the connections were closed.")?.to_owned());
+    let problems: Vec<String> = sentences(Fault::Close, &recording).iter().filter_map(cut).collect();
+    assert_eq!(has_recovered(&recording), problems.is_empty(), "{steady}, then {then}");
+    problems
 }
 
 #[test]
@@ -117,21 +170,81 @@ fn what_came_and_went_is_not_expected_back() {
 }
 
 #[test]
-fn publishing_that_stops_is_compared_with_a_run_without_faults() {
-    let stalled = |steady: &str, after: &str| {
-        let recording = recording(steady, ".", after);
-        only_stalled(&judge(Fault::Close, &recording), &recording)
-    };
-    let publishing = Activity::Publishing(name(""));
-    assert_eq!(stalled("1a+", "2a 2a 2a 2a"), std::slice::from_ref(&publishing));
-    assert_eq!(stalled("1+", ". . . ."), std::slice::from_ref(&publishing));
-    assert!(stalled("1a+", "2 2 2 2").is_empty() && stalled("1a+", ". . . .").is_empty());
+fn what_flowed_through_a_queue_must_flow_again() {
+    assert!(problems("1a><!", "2a><!").is_empty());
+    assert_eq!(problems("1a><!", "2a>*"), ["The program did not resume acknowledging messages from `a`"]);
+    assert_eq!(problems("1a><!", "2a><"), ["The program did not resume acknowledging messages from `a`"]);
+    assert_eq!(problems("1a<*", "2a*"), ["The program did not resume receiving messages from `a`"]);
+    assert_eq!(problems("1+A>B>", "2+A>B"), ["The program did not resume sending messages to `b`"]);
+    assert_eq!(problems("1A?B?", "2AB?"), ["The program did not resume polling `a`"]);
+}
 
-    let pauses =
-        |start: &str, rest: &str| has_paused(&publishing, &samples(0, &format!("{start} {}", rest.repeat(15))));
-    assert!(pauses("1a+ 1a+", "1a "));
-    assert!(!pauses("1a+", "1a 1a 1a+ "));
-    assert!(!pauses(".", ". "), "a slow start is no pause");
+#[test]
+fn a_queue_without_messages_needs_no_deliveries() {
+    assert!(problems("1a<!*", "2a").is_empty());
+    assert_eq!(problems("1a><!", "2a"), ["The program did not resume sending messages to `a`"]);
+    assert_eq!(problems("1a><!", "2a*").len(), 2);
+}
+
+#[test]
+fn work_that_stops_again_is_no_recovery() {
+    let timeline = format!("2a<!* 2a<!* 2a<!* {}", "2a* ".repeat(8));
+    let words: Vec<&str> = timeline.split_whitespace().collect();
+    assert!((1..=words.len()).all(|end| !has_recovered(&recording("1a<!*", ".", &words[..end].join(" ")))));
+    assert!(matches!(judge(Fault::Close, &recording("1a<!*", ".", &timeline)), Verdict::Failed(_)));
+}
+
+#[test]
+fn a_new_queue_stands_in_only_for_a_temporary_one_and_must_do_its_work() {
+    assert!(problems("1t@><", "2u@><").is_empty());
+    assert_eq!(problems("1a", "2Au"), ["The consumer of `a` did not subscribe again"]);
+    assert_eq!(problems("1t@", "2u#"), ["The program did not restore the bindings of `t` to `@`"]);
+    assert_eq!(problems("1t@@", "2t@"), ["The program did not restore the bindings of `t` to `@`"]);
+    assert_eq!(problems("1t@><", "2T@>*u@"), ["The program did not resume sending messages to `t`"]);
+}
+
+#[test]
+fn each_temporary_queue_gets_the_stand_in_that_resembles_it() {
+    assert!(problems("1t@u#", "2v#w@").is_empty());
+    assert!(problems("1t><u", "2vw><").is_empty());
+    assert!(problems("1T?", "2U?").is_empty());
+    assert_eq!(problems("1t@u", "2v"), ["The consumer of `t` did not subscribe again"]);
+}
+
+#[test]
+fn bindings_that_come_and_go_are_not_all_expected_back() {
+    let baseline = Baseline::of(&samples(0, "1t@ 1t@@ 1t@@@# 1t@@#"));
+    let bindings = &baseline.queues[&name("t")].bindings;
+    assert_eq!((bindings.len(), bindings["@"].len()), (1, 1));
+}
+
+#[test]
+fn missing_work_is_compared_with_a_new_start() {
+    // How many problems remain if a new start does `first` for eight seconds, and `rest` until long after the deadline.
+    let remaining = |steady: &str, then: &str, first: &str, rest: &str| {
+        let control = Control::new(&closed(steady, then), 16.0);
+        let new_start = samples(0, &[[first; 8].join(" "), [rest; 30].join(" ")].join(" "));
+        assert!(!control.is_decided(&new_start[..8]) && control.is_decided(&new_start));
+        control.caused_by_fault(&new_start).len()
+    };
+    assert_eq!(remaining("1ab", "2a", "3ab", "3a"), 0);
+    assert_eq!(remaining("1ab", "2a", "3ab", "3ab"), 1);
+    assert_eq!(remaining("1abc", "2a", "3abc", "3ab"), 1);
+    assert_eq!(remaining("1a+", "2a", "3a+", "3a"), 0);
+    assert_eq!(remaining("1a+", "2a", "3a+", "3a+"), 1);
+    assert_eq!(remaining("1at@", "2au", "3av@", "3av@"), 1);
+    assert_eq!(remaining("1a+", "2a", ".", "3a+"), 1, "a slow start is no pause");
+    assert_eq!(remaining("1a+", "2a", ".", "."), 1, "a start that never connects explains nothing");
+    assert_eq!(remaining("1a!*", "2a*", "3a!*", "3a"), 1, "an empty queue explains nothing");
+}
+
+#[test]
+fn a_report_says_where_only_a_subscription_was_seen() {
+    let mut report = Report::new(&[Fault::Close], 30);
+    assert!(!report.has_judged_any());
+    report.add("closed".to_owned(), judge(Fault::Close, &closed("1a><b", "2a><b")));
+    assert!(report.has_judged_any());
+    assert!(report.text().contains("No messages came steadily from `b`, so only the subscription was seen."));
 }
 
 #[test]
@@ -192,14 +305,16 @@ fn risks_spare_temporary_queues_shared_prefetch_limits_and_transactions() {
 
 #[test]
 fn a_report_has_one_sentence_for_a_problem_and_says_what_was_not_run() {
-    let mut report = Report::new(&[Fault::Close, Fault::Kill, Fault::Freeze]);
+    let mut report = Report::new(&[Fault::Close, Fault::Kill, Fault::Freeze], 30);
     for event in ["closed", "killed"] {
         report.add(event.to_owned(), Verdict::Failed(vec![Problem::NotConnected]));
     }
 
     let document: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
-    let sentence = "The program did not connect again after the connections were closed and its node was killed.";
+    let sentence =
+        "The program did not connect again within 30 s after the connections were closed and its node was killed.";
     assert_eq!(document["problems"][0]["text"], sentence);
+    assert!(document["problems"][0]["remedy"].as_str().unwrap().contains("--timeout"));
     assert_eq!(document["faults"][2]["result"], "not_run");
     assert_eq!((document["failed"].as_bool(), document["complete"].as_bool()), (Some(true), Some(false)));
     assert_eq!(report.text().matches(sentence).count(), 1);
@@ -208,7 +323,9 @@ fn a_report_has_one_sentence_for_a_problem_and_says_what_was_not_run() {
 #[test]
 fn every_remedy_names_a_place_in_the_manual() {
     let mqtt = Problem::NotSubscribed { queue: name("a"), protocol: Protocol::Mqtt, before: 1, missing: 1 };
-    let mut remedies = vec![wording::remedy(&mqtt, Fault::Close)];
+    let unbound = Problem::NotBound { queue: name("a"), exchange: name("events"), protocol: None };
+    let problems = [mqtt, unbound, Problem::NotResumed(Activity::Acknowledging(name("a")))];
+    let mut remedies: Vec<_> = problems.iter().map(|problem| wording::remedy(problem, Fault::Close)).collect();
     remedies.extend(Fault::ALL.map(|fault| wording::remedy(&Problem::NotConnected, fault)));
     let risks = [
         Risk::NoConfirms,

@@ -1,18 +1,18 @@
 //! Judges from a recording whether a program has recovered.
 //!
-//! A program has recovered once it has its consumers again and goes on with its activities. Its connections count only
-//! through those, since pools and frameworks open an idle connection again only when they next need it.
+//! A program has recovered once none of its work is [missing]. Its connections count only through that work, since
+//! pools and frameworks open an idle connection again only when they next need it.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use super::baseline::{Baseline, longest_pause, times_of};
 use super::fault::Fault;
+use super::missing::{self, RESUMED_SPAN};
 use super::recording::{Activity, Ending, Name, Protocol, Recording, Sample};
+use super::stand_ins;
 
 /// Seconds for which a recovery must last. A node that was frozen needs a moment to find that its clients have left.
 pub const HOLD: f64 = 3.0;
-/// Seconds that an activity must span after a fault. A single burst may only be what waited in the socket.
-const RESUMED_SPAN: f64 = 1.0;
 /// Seconds by which an activity's pause must exceed its usual one to count as an effect of the fault.
 const NOTABLE_PAUSE: f64 = 2.0;
 
@@ -23,6 +23,8 @@ pub enum Verdict {
         interruption: f64,
         /// Connections that did not come back, although all work did.
         idle_connections_lost: usize,
+        /// The queues whose consumers got no steady deliveries, so that only their subscriptions were judged.
+        quiet_queues: BTreeSet<Name>,
     },
     Failed(Vec<Problem>),
     Unjudged(Doubt),
@@ -33,8 +35,29 @@ pub enum Verdict {
 pub enum Problem {
     Exited(Ending),
     NotConnected,
-    NotSubscribed { queue: Name, protocol: Protocol, before: usize, missing: usize },
+    NotSubscribed {
+        queue: Name,
+        protocol: Protocol,
+        before: usize,
+        missing: usize,
+    },
+    /// The queue has fewer bindings to the exchange than before. The protocol is that of its consumers.
+    NotBound {
+        queue: Name,
+        exchange: Name,
+        protocol: Option<Protocol>,
+    },
     NotResumed(Activity),
+}
+
+impl Problem {
+    fn queue(&self) -> Option<&Name> {
+        match self {
+            Problem::Exited(_) | Problem::NotConnected => None,
+            Problem::NotSubscribed { queue, .. } | Problem::NotBound { queue, .. } => Some(queue),
+            Problem::NotResumed(activity) => activity.queue(),
+        }
+    }
 }
 
 /// Why a fault says nothing about a program.
@@ -61,75 +84,91 @@ pub fn has_recovered(recording: &Recording) -> bool {
 
 /// Whether the program has been whole for [`HOLD`], counting only what it did after the time `since`.
 pub fn is_whole_since(recording: &Recording, since: f64) -> bool {
-    let baseline = Baseline::of(&recording.before);
-    let Some(last) = recording.after.last().filter(|last| last.at >= since + HOLD) else { return false };
-    let mut held = recording.after.iter().filter(|sample| sample.at >= last.at - HOLD);
-    held.all(|sample| is_complete(&baseline, sample)) && stalled(&baseline, &recording.after, since).is_empty()
+    let (baseline, after) = comparable(recording);
+    after.last().is_some_and(|last| last.at >= since + HOLD)
+        && latest_gap(&baseline, &after).is_none()
+        && missing::activities(&baseline, &after, since, HOLD).is_empty()
 }
 
-/// The verdict once the program has recovered, has ended or has run out of time.
+/// The verdict once the program has recovered, has ended or has run out of time. It is provisional if the program has
+/// ended with status 0 or if work is missing, since either may happen without a fault too.
 pub fn judge(fault: Fault, recording: &Recording) -> Verdict {
-    let baseline = Baseline::of(&recording.before);
-    let nothing = Sample::default();
-    let last = recording.after.last().unwrap_or(&nothing);
-
+    let (baseline, after) = comparable(recording);
     if let Some(ending) = recording.exit {
         if ending == Ending::Status(0)
-            && let Some(until_recovery) = recovery_before_exit(&baseline, recording)
+            && let Some(until_recovery) = recovery_before_exit(&baseline, &after, recording.ended_at)
         {
             return recovered(&baseline, &recording.before, until_recovery);
         }
         // In many libraries a cancel ends the loop that the program lives in, so name the cause beside the exit.
-        let mut problems = if fault == Fault::Cancel { cancelled(&baseline, recording) } else { Vec::new() };
+        let mut problems = if fault == Fault::Cancel { cancelled(&baseline, &after) } else { Vec::new() };
         problems.push(Problem::Exited(ending));
         return Verdict::Failed(problems);
     }
 
-    // A program that subscribes and fails in a loop may happen to be subscribed in the last sample.
-    let mut held = recording.after.iter().rev().take_while(|sample| sample.at >= last.at - HOLD);
-    let gap = held.find(|sample| !is_complete(&baseline, sample));
-    let mut problems = gap.map(|sample| unsubscribed(&baseline, sample)).unwrap_or_default();
-    problems.extend(stalled(&baseline, &recording.after, recording.ended_at).into_iter().map(Problem::NotResumed));
-
-    match (problems.is_empty(), gap) {
-        (true, None) if fault == Fault::Freeze && baseline.connections.is_subset(&last.connections) => {
-            Verdict::Unjudged(Doubt::FreezeUnnoticed)
-        }
-        (true, None) => recovered(&baseline, &recording.before, &recording.after),
-        (true, Some(_)) => Verdict::Unjudged(Doubt::OnlyIdle),
-        (false, _) if last.connections.is_empty() && !baseline.connections.is_empty() => {
-            Verdict::Failed(vec![Problem::NotConnected])
-        }
-        (false, _) => Verdict::Failed(problems),
+    let problems = missing_work(recording);
+    let has_same_connections = |last: &Sample| baseline.connections.is_subset(&last.connections);
+    if !problems.is_empty() {
+        failure(recording, problems)
+    } else if latest_gap(&baseline, &after).is_some() {
+        Verdict::Unjudged(Doubt::OnlyIdle)
+    } else if fault == Fault::Freeze && after.last().is_some_and(has_same_connections) {
+        Verdict::Unjudged(Doubt::FreezeUnnoticed)
+    } else {
+        recovered(&baseline, &recording.before, &after)
     }
 }
 
-/// The activities that have stopped, if a failure consists of nothing else. The program may then just be out of work.
-pub fn only_stalled(verdict: &Verdict, recording: &Recording) -> Vec<Activity> {
-    let Verdict::Failed(problems) = verdict else { return Vec::new() };
-    let baseline = Baseline::of(&recording.before);
-    let mut activities = Vec::new();
-    for problem in problems {
-        match problem {
-            Problem::NotResumed(activity) => activities.push(activity.clone()),
-            Problem::NotConnected if baseline.consumers.is_empty() => {
-                activities.extend(baseline.activities.keys().cloned());
-            }
-            Problem::NotConnected | Problem::NotSubscribed { .. } | Problem::Exited(_) => return Vec::new(),
-        }
+/// Every subscription, binding and activity that is not back at the end of the recording.
+pub fn missing_work(recording: &Recording) -> Vec<Problem> {
+    let (baseline, after) = comparable(recording);
+    let gap = latest_gap(&baseline, &after);
+    let mut problems = gap.map(|sample| missing::subscriptions(&baseline, sample)).unwrap_or_default();
+    let stalled = missing::activities(&baseline, &after, recording.ended_at, RESUMED_SPAN);
+    problems.extend(stalled.into_iter().map(Problem::NotResumed));
+    problems
+}
+
+/// The verdict for [missing work](missing_work). It names causes, and leaves out what follows from them.
+pub fn failure(recording: &Recording, mut problems: Vec<Problem>) -> Verdict {
+    let has_none = recording.after.last().is_none_or(|last| last.connections.is_empty());
+    if has_none && !Baseline::of(&recording.before).connections.is_empty() {
+        return Verdict::Failed(vec![Problem::NotConnected]);
     }
-    activities
+
+    let mut named = BTreeSet::new();
+    problems.retain(|problem| match problem {
+        // A lack of new messages is no reason to leave the waiting ones alone, so it hides no other problem.
+        Problem::NotResumed(Activity::Routing(queue)) => !named.contains(queue),
+        _ => problem.queue().is_none_or(|queue| named.insert(queue.clone())),
+    });
+    Verdict::Failed(problems)
+}
+
+/// The baseline, and the later samples with the names that their queues had in it.
+fn comparable(recording: &Recording) -> (Baseline, Vec<Sample>) {
+    let baseline = Baseline::of(&recording.before);
+    let after = stand_ins::rename(&baseline, &recording.after);
+    (baseline, after)
+}
+
+/// The latest incomplete sample within [`HOLD`]. A program that subscribes and fails in a loop may happen to be
+/// subscribed in the last sample.
+fn latest_gap<'a>(baseline: &Baseline, samples: &'a [Sample]) -> Option<&'a Sample> {
+    let since = samples.last()?.at - HOLD;
+    samples.iter().rev().take_while(|sample| sample.at >= since).find(|sample| !is_complete(baseline, sample))
 }
 
 /// The samples up to the last one in which a program that then finished was whole again.
-fn recovery_before_exit<'a>(baseline: &Baseline, recording: &'a Recording) -> Option<&'a [Sample]> {
+fn recovery_before_exit<'a>(baseline: &Baseline, after: &'a [Sample], ended_at: f64) -> Option<&'a [Sample]> {
     // It may have recovered from one node's absence while the fault went on.
-    let first_hit = recording.after.iter().find(|sample| has_lost_any(baseline, sample));
-    let since = first_hit.map_or(recording.ended_at, |sample| sample.at.min(recording.ended_at));
+    let first_hit = after.iter().find(|sample| has_lost_any(baseline, sample));
+    let since = first_hit.map_or(ended_at, |sample| sample.at.min(ended_at));
 
-    let end = recording.after.iter().rposition(|sample| sample.shows_program() && is_complete(baseline, sample))?;
-    let samples = &recording.after[..=end];
-    (samples[end].at >= since && stalled(baseline, samples, since).is_empty()).then_some(samples)
+    let end = after.iter().rposition(|sample| sample.shows_program() && is_complete(baseline, sample))?;
+    let samples = &after[..=end];
+    (samples[end].at >= since && missing::activities(baseline, samples, since, RESUMED_SPAN).is_empty())
+        .then_some(samples)
 }
 
 fn recovered(baseline: &Baseline, before: &[Sample], after: &[Sample]) -> Verdict {
@@ -157,7 +196,9 @@ fn recovered(baseline: &Baseline, before: &[Sample], after: &[Sample]) -> Verdic
     }
 
     let connections = after.last().map_or(0, |last| last.connections.len());
+    let is_quiet = |queue: &Name| !baseline.activities.contains_key(&Activity::Receiving(queue.clone()));
     Verdict::Recovered {
+        quiet_queues: baseline.consumers.iter().map(|consumer| consumer.queue.clone()).filter(is_quiet).collect(),
         interruption: outage.max(pause),
         idle_connections_lost: baseline.connections.len().saturating_sub(connections),
     }
@@ -167,59 +208,18 @@ fn has_lost_any(baseline: &Baseline, sample: &Sample) -> bool {
     !baseline.connections.is_subset(&sample.connections) || !baseline.consumers.is_subset(&sample.consumers)
 }
 
-/// Whether a sample has all consumers, or all connections if the program has nothing else.
+/// Whether a sample has all consumers and bindings, or all connections if the program has nothing else.
 fn is_complete(baseline: &Baseline, sample: &Sample) -> bool {
     if baseline.has_work() {
-        unsubscribed(baseline, sample).is_empty()
+        missing::subscriptions(baseline, sample).is_empty()
     } else {
         sample.connections.len() >= baseline.connections.len()
     }
 }
 
-/// The queues that have fewer consumers than before.
-fn unsubscribed(baseline: &Baseline, sample: &Sample) -> Vec<Problem> {
-    let mut expected: BTreeMap<&Name, (Protocol, usize)> = BTreeMap::new();
-    for consumer in &baseline.consumers {
-        expected.entry(&consumer.queue).or_insert((consumer.protocol, 0)).1 += 1;
-    }
-
-    // A temporary queue comes back under another name, so a consumer of a new queue stands in for one of a lost queue.
-    let mut newcomers = sample.consumers.iter().filter(|consumer| !expected.contains_key(&consumer.queue)).count();
-    let mut problems = Vec::new();
-    let mut by_likeness: Vec<_> = expected.into_iter().collect();
-    by_likeness.sort_by_key(|(queue, _)| std::cmp::Reverse(likeness(queue, baseline, sample)));
-    for (queue, (protocol, before)) in by_likeness {
-        let present = sample.consumers.iter().filter(|consumer| consumer.queue == *queue).count();
-        let replaced = if present == 0 { newcomers.min(before) } else { 0 };
-        newcomers -= replaced;
-        if let missing @ 1.. = before.saturating_sub(present + replaced) {
-            problems.push(Problem::NotSubscribed { queue: queue.clone(), protocol, before, missing });
-        }
-    }
-    problems
-}
-
-/// The longest beginning that a queue's name shares with a new queue's, as `amq.gen-` does. It decides which of several
-/// lost queues the new one replaces.
-fn likeness(queue: &Name, baseline: &Baseline, sample: &Sample) -> usize {
-    let is_new = |name: &&Name| baseline.consumers.iter().all(|consumer| consumer.queue != **name);
-    let shared = |other: &Name| queue.name.bytes().zip(other.name.bytes()).take_while(|(a, b)| a == b).count();
-    sample.consumers.iter().map(|consumer| &consumer.queue).filter(is_new).map(shared).max().unwrap_or(0)
-}
-
 /// The consumers that a cancel took, and that never came back.
-fn cancelled(baseline: &Baseline, recording: &Recording) -> Vec<Problem> {
-    let Some(hit) = recording.after.iter().position(|sample| !is_complete(baseline, sample)) else { return Vec::new() };
-    let has_returned = recording.after[hit..].iter().any(|sample| is_complete(baseline, sample));
-    if has_returned { Vec::new() } else { unsubscribed(baseline, &recording.after[hit]) }
-}
-
-/// The activities that have not gone on after the time `since`.
-fn stalled(baseline: &Baseline, samples: &[Sample], since: f64) -> Vec<Activity> {
-    let has_resumed = |activity: &Activity| {
-        let mut times = times_of(activity, samples);
-        times.retain(|time| *time >= since);
-        times.first().zip(times.last()).is_some_and(|(first, last)| last - first >= RESUMED_SPAN)
-    };
-    baseline.activities.keys().filter(|activity| !has_resumed(activity)).cloned().collect()
+fn cancelled(baseline: &Baseline, after: &[Sample]) -> Vec<Problem> {
+    let Some(hit) = after.iter().position(|sample| !is_complete(baseline, sample)) else { return Vec::new() };
+    let has_returned = after[hit..].iter().any(|sample| is_complete(baseline, sample));
+    if has_returned { Vec::new() } else { missing::subscriptions(baseline, &after[hit]) }
 }

@@ -10,8 +10,11 @@ use super::verdict::{Doubt, Problem, Verdict};
 
 /// Names that a sentence lists before it counts the rest.
 const MAX_NAMES: usize = 3;
+/// Activities that the description of a program lists.
+const MAX_ACTIVITIES: usize = 6;
 
-pub const OWN_PAUSES: &str = "Some publishing or polling stops without a fault too, so its recovery was not judged.";
+pub const OWN_PAUSES: &str = "Some work stops without a fault too, so its recovery was not judged.";
+pub const WAIT_LONGER: &str = "If the program only needs longer, raise --timeout.";
 pub const UNSEEN: &str = "The broker cannot see whether a job was done twice or not at all, or whether an unconfirmed \
                           message was sent again.";
 
@@ -34,6 +37,14 @@ const RESUBSCRIBE_MQTT: Remedy = Remedy {
     advice: "Subscribe each time the client has connected, or use a persistent session.",
     manual: "docs/guides/mqtt.md#sessions-and-guarantees",
 };
+const REBIND: Remedy = Remedy {
+    advice: "Bind the queue each time that it is declared.",
+    manual: "docs/guides/connecting.md#reconnecting",
+};
+const ACKNOWLEDGE: Remedy = Remedy {
+    advice: "Acknowledge each message on the channel that delivered it.",
+    manual: "docs/guides/consuming.md#acknowledgements",
+};
 const AWAIT_ALARM: Remedy = Remedy {
     advice: "Let a blocked publish wait, or catch its timeout and publish again.",
     manual: "docs/guides/publishing.md#backpressure",
@@ -41,15 +52,18 @@ const AWAIT_ALARM: Remedy = Remedy {
 
 pub fn remedy(problem: &Problem, fault: Fault) -> Remedy {
     match (problem, fault) {
+        (Problem::NotResumed(Activity::Acknowledging(_)), _) => ACKNOWLEDGE,
         (_, Fault::Cancel) => RESUBSCRIBE,
         (Problem::NotSubscribed { protocol: Protocol::Mqtt, .. }, _) => RESUBSCRIBE_MQTT,
+        (Problem::NotBound { protocol: Some(Protocol::Mqtt), .. }, _) => RESUBSCRIBE_MQTT,
+        (Problem::NotBound { .. }, _) => REBIND,
         (_, Fault::Alarm) => AWAIT_ALARM,
         _ => RECONNECT,
     }
 }
 
-/// One sentence for a problem that followed each of these faults.
-pub fn problem(problem: &Problem, faults: &[Fault]) -> String {
+/// One sentence for a problem that followed each of these faults, and lasted for `wait` seconds or more.
+pub fn problem(problem: &Problem, wait: Option<u16>, faults: &[Fault]) -> String {
     let what = match problem {
         Problem::Exited(Ending::Status(status)) => format!("The program exited with status {status}"),
         Problem::Exited(Ending::Signal(signal)) => format!("The program was ended by signal {signal}"),
@@ -60,6 +74,12 @@ pub fn problem(problem: &Problem, faults: &[Fault]) -> String {
         }
         Problem::NotSubscribed { queue, before, missing, .. } => {
             format!("{missing} of the {before} consumers of {} did not subscribe again", quoted(queue))
+        }
+        Problem::NotBound { protocol: Some(Protocol::Mqtt), .. } => {
+            "An MQTT client did not subscribe to all its topics again".to_owned()
+        }
+        Problem::NotBound { queue, exchange, .. } => {
+            format!("The program did not restore the bindings of {} to {}", quoted(queue), quoted(exchange))
         }
         Problem::NotResumed(stalled) => format!("The program did not resume {}", activity(stalled)),
     };
@@ -74,7 +94,8 @@ pub fn problem(problem: &Problem, faults: &[Fault]) -> String {
         (Fault::Kill, _) => "its node was killed",
         (Fault::Freeze, _) => "its node froze",
     };
-    format!("{what} after {}.", list(faults.iter().map(|fault| cause(fault).to_owned()).collect()))
+    let within = wait.map(|seconds| format!(" within {seconds} s")).unwrap_or_default();
+    format!("{what}{within} after {}.", list(faults.iter().map(|fault| cause(fault).to_owned()).collect()))
 }
 
 pub fn doubt(doubt: Doubt) -> String {
@@ -93,8 +114,12 @@ pub fn doubt(doubt: Doubt) -> String {
     }
 }
 
+pub fn only_subscribed(queues: &BTreeSet<Name>) -> String {
+    format!("No messages came steadily from {}, so only the subscription was seen.", names_of(queues, quoted))
+}
+
 pub fn idle_connections(faults: &str) -> String {
-    format!("{faults}: An idle connection did not come back. Its library may open it when it is next needed.")
+    format!("{faults}: A connection did not come back. It may have been idle, or shared its work with another.")
 }
 
 pub fn risk(risk: Risk, names: &BTreeSet<Name>) -> (String, Remedy) {
@@ -143,7 +168,7 @@ pub fn program(baseline: &Baseline) -> String {
     if !queues.is_empty() {
         parts.push(format!("consuming from {}", names_of(&queues, quoted)));
     }
-    parts.extend(baseline.activities.keys().take(MAX_NAMES).map(activity));
+    parts.extend(baseline.activities.keys().take(MAX_ACTIVITIES).map(activity));
     parts.join("; ")
 }
 
@@ -159,8 +184,10 @@ pub fn outcome(verdict: &Verdict) -> String {
 fn activity(activity: &Activity) -> String {
     match activity {
         Activity::Publishing(name) => format!("publishing to {}", exchange(name)),
-        Activity::Streaming(_) => "publishing to streams".to_owned(),
-        Activity::Polling(_) => "polling with basic.get".to_owned(),
+        Activity::Routing(queue) => format!("sending messages to {}", quoted(queue)),
+        Activity::Polling(queue) => format!("polling {}", quoted(queue)),
+        Activity::Acknowledging(queue) => format!("acknowledging messages from {}", quoted(queue)),
+        Activity::Receiving(queue) => format!("receiving messages from {}", quoted(queue)),
     }
 }
 
