@@ -352,6 +352,11 @@ fn a_majority_of_disks_sets_the_pace_of_quorum_and_mirrored_queues() {
 }
 
 #[test]
+fn a_classic_queue_confirms_acknowledged_messages_without_their_sync() {
+    passes("run 1 --script consumed-in-stall");
+}
+
+#[test]
 fn a_node_with_a_slow_disk_follows_declarations_and_paces_none() {
     passes("run 1 --script replies-to-new-queues");
     passes("run 1 --script declarations-in-stall");

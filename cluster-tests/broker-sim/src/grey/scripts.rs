@@ -5,13 +5,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{ConfirmSelect, ExchangeDeclare, FieldTable};
+use warren_proto::amqp091::{BasicAck, BasicConsume, ConfirmSelect, ExchangeDeclare, FieldTable};
 
 use super::probes::{self, Messenger, QUEUES};
 use crate::clients::{Queue, connect, publisher, short};
 use crate::faults::{Fault, Order};
 use crate::node::{self, ip};
-use crate::scripts::confirmed;
+use crate::scripts::{confirmed, delivery};
 use crate::system::now;
 use crate::trace::note;
 use crate::world::{Attempt, TICK, World};
@@ -106,6 +106,32 @@ pub async fn quiet_queue_in_stall(world: &World) -> Attempt {
         unhindered(queue, messenger.round_trip(world)).await?;
     }
     assert!(!is_sound(world), "the stall ended too soon");
+    await_repair(world).await;
+    Ok(())
+}
+
+pub async fn consumed_in_stall(world: &World) -> Attempt {
+    const QUEUE: &str = "one-copy";
+
+    let mut sender = connect(LEADER).await?;
+    sender.call(ConfirmSelect::default()).await?;
+    Queue::new(QUEUE, QueueKind::Classic, 1).declare(&mut sender).await?;
+    let mut consumer = connect(LEADER).await?;
+    consumer.call(BasicConsume { queue: short(QUEUE), ..Default::default() }).await?;
+
+    inject(world, Fault::StalledDisk, LEADER, 8_000).await;
+    for is_acknowledged in [true, true, false] {
+        publisher::publish(&mut sender, "", QUEUE, &"job".into());
+        sender.flush()?;
+        let delivery_tag = delivery(&mut consumer).await?.method.delivery_tag;
+        if is_acknowledged {
+            consumer.send(BasicAck { delivery_tag, multiple: false });
+            consumer.flush()?;
+        }
+        let began = now();
+        confirmed(&mut sender).await?;
+        assert_eq!(now() - began < SLOW_MS, is_acknowledged, "only a message that is still queued needs the disk");
+    }
     await_repair(world).await;
     Ok(())
 }

@@ -149,6 +149,12 @@ impl Index {
         (live & bit(first, position) != 0).then_some(Key::Block { queue, first })
     }
 
+    /// The position of a queue's oldest live message.
+    pub fn first_position(&self, queue: GroupId) -> Option<u64> {
+        let oldest = self.queues.get(&queue)?.list.front()?;
+        Some(oldest.first + u64::from(oldest.live.trailing_zeros()))
+    }
+
     /// A block that is live.
     pub fn block(&mut self, queue: GroupId, first: u64) -> Option<&mut Block> {
         let blocks = self.queues.get_mut(&queue)?;

@@ -227,6 +227,11 @@ impl Store {
         self.remove_ranges(queue, ranges(positions));
     }
 
+    /// The position of the oldest message that a queue has, written or not.
+    pub fn first_position(&self, queue: GroupId) -> Option<u64> {
+        self.shared.state.lock().index.first_position(queue)
+    }
+
     /// Removes all messages of a queue.
     pub fn delete_queue(&self, queue: GroupId) {
         self.remove_ranges(queue, std::iter::once(0..u64::MAX));

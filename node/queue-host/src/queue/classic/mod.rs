@@ -5,6 +5,7 @@
 //! sends the confirms of what it has written. A message that is not in the store's cache is read later by the receiver
 //! of the delivery, once that has room for it.
 
+mod confirms;
 mod context;
 mod corruption;
 mod cursor;

@@ -1,24 +1,19 @@
 //! Enqueuing, storing and confirming publishes.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use smallvec::SmallVec;
 use warren_classic_store::NewMessage;
 use warren_metastore::records::MqttShare;
-use warren_proto::ids::SessionRef;
 use warren_proto::message::head_is_transient;
 use warren_queues::Origin;
 use warren_queues::classic::{Content, Publish, Published};
 use warren_queues::outbox::Stamp;
 
+use super::confirms::{Confirm, OutcomeRuns};
 use super::deduplication;
 use super::queue::{ClassicQueue, State};
 use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueuedMessage};
 use crate::queue::put::Mark;
-
-/// First and last sequence number of each run of publishes with the same outcome.
-type OutcomeRuns = SmallVec<(u64, u64, EnqueueOutcome), 1>;
 
 impl ClassicQueue {
     /// Whether messages must outlast a restart, unless they are transient. The queue of an MQTT shared subscription can
@@ -28,7 +23,7 @@ impl ClassicQueue {
     }
 
     /// Takes messages with consecutive sequence numbers from `first` on. With `needs_sync`, the reply waits until
-    /// those that must outlast a restart are synced.
+    /// those that must outlast a restart are synced, or have left the queue.
     pub(super) fn publish(
         self: &Arc<Self>,
         state: &mut State,
@@ -99,23 +94,42 @@ impl ClassicQueue {
         }
         self.cx.totals.add(&counts_before, &state.machine.gate_counts());
 
-        // Confirm at once only if neither these messages nor an earlier confirm must wait for a write. That keeps
-        // confirms in order.
+        // The original of a duplicate is older than the messages that were stored with it. Without those, it may be any
+        // message of the queue.
+        let end = content.last().map_or(u64::MAX, |last| last.entry.position + 1);
+        let confirm = Confirm { session: first.session, outcomes, end };
         let awaits_sync = needs_sync && has_durable;
         let must_wait = self.cx.store.append(self.record.group, &content) || awaits_sync;
-        if !must_wait && self.awaiting_writes.load(Ordering::Acquire) == 0 {
-            return self.confirm(first.session, outcomes);
+
+        // Every confirm is sent under this lock, which keeps them in order.
+        let mut confirms = self.confirms.lock();
+        if !must_wait && confirms.is_empty() {
+            return self.confirm(confirm);
         }
-        self.awaiting_writes.fetch_add(1, Ordering::Relaxed);
+        confirms.push(confirm);
+        drop(confirms);
+
         let queue = Arc::clone(self);
         let reply = move || {
-            queue.confirm(first.session, outcomes);
-            queue.awaiting_writes.fetch_sub(1, Ordering::Release);
+            let mut confirms = queue.confirms.lock();
+            confirms.take_written().into_iter().for_each(|confirm| queue.confirm(confirm));
         };
         if awaits_sync { self.cx.store.after_writes(reply) } else { self.cx.store.after_buffered_writes(reply) }
     }
 
-    fn confirm(&self, session: SessionRef, outcomes: OutcomeRuns) {
+    /// Sends the confirms whose messages have all been removed from the store.
+    pub(super) fn confirm_removed(&self) {
+        let mut confirms = self.confirms.lock();
+        if confirms.is_empty() {
+            return;
+        }
+        let first_position = self.cx.store.first_position(self.record.group);
+        while let Some(confirm) = confirms.take_removed(first_position) {
+            self.confirm(confirm);
+        }
+    }
+
+    fn confirm(&self, Confirm { session, outcomes, .. }: Confirm) {
         for (first_seq, last_seq, outcome) in outcomes {
             self.send(session, QueueEvent::Enqueued { first_seq, last_seq, outcome });
         }

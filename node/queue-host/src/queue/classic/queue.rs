@@ -15,6 +15,7 @@ use warren_queues::classic::{Event, Events, Machine};
 use warren_queues::{MsgIds, RecentPurges};
 use warren_raft::meter::Charge;
 
+use super::confirms::Confirms;
 use super::context::Context;
 use super::outbox::Outbound;
 use crate::key_budget::KeyCharge;
@@ -97,8 +98,8 @@ pub(super) struct ClassicQueue {
     pub cx: Arc<Context>,
     pub record: Arc<Stored<Queue>>,
     pub state: Mutex<State>,
-    /// Requests whose confirms wait for the store. Later confirms must not overtake them.
-    pub awaiting_writes: AtomicUsize,
+    /// Locked after `state`. The store's thread takes only this lock.
+    pub confirms: Mutex<Confirms>,
     /// Appends to the journal that are not written yet.
     pub unwritten_deaths: AtomicUsize,
 }
@@ -106,13 +107,7 @@ pub(super) struct ClassicQueue {
 impl ClassicQueue {
     pub fn new(cx: Arc<Context>, record: Arc<Stored<Queue>>, machine: Machine) -> Arc<Self> {
         let state = Mutex::new(State { machine, ..State::default() });
-        Arc::new(ClassicQueue {
-            cx,
-            record,
-            state,
-            awaiting_writes: AtomicUsize::new(0),
-            unwritten_deaths: AtomicUsize::new(0),
-        })
+        Arc::new(ClassicQueue { cx, record, state, confirms: Mutex::default(), unwritten_deaths: AtomicUsize::new(0) })
     }
 
     /// Calls `change` with the locked state and the current time, and then runs [`follow_up`](Self::follow_up). Does
@@ -217,6 +212,7 @@ impl ClassicQueue {
         let removed = state.machine.take_removed();
         if !removed.is_empty() {
             self.cx.store.remove(self.record.group, &removed);
+            self.confirm_removed();
         }
     }
 
