@@ -1,12 +1,12 @@
 //! Asks queues anywhere in the cluster for their backlogs.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use warren_cluster::peer_calls::{Method, PeerCalls};
 use warren_cluster::policy::Backlog;
@@ -26,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Up to this many queues always confirm their leadership before they answer. That wakes an idle queue.
 const MAX_ALWAYS_CONFIRMED: usize = 256;
 
-type Backlogs = HashMap<GroupId, Backlog>;
+type Backlogs = FxHashMap<GroupId, Backlog>;
 type Reply = Vec<(u64, Backlog)>;
 
 #[derive(Serialize, Deserialize)]
@@ -39,7 +39,7 @@ impl Broker {
     /// Returns the backlog of each queue in `groups` that answers. It includes every message that the queue had
     /// accepted when this call began.
     pub(super) async fn backlogs(&self, groups: &[GroupId]) -> Backlogs {
-        let mut found = Backlogs::with_capacity(groups.len());
+        let mut found = Backlogs::with_capacity_and_hasher(groups.len(), Default::default());
         if groups.len() > MAX_ALWAYS_CONFIRMED {
             let replies = join_all(groups.chunks(BATCH).map(|batch| self.ask_every_node(batch))).await;
             replies.into_iter().flatten().flatten().for_each(|reply| keep_larger(&mut found, reply));

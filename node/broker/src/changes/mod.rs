@@ -13,10 +13,12 @@ mod plan;
 mod policies;
 mod routes;
 
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::{Backlog, Cost, DeadLetterRoute, EffectiveSettings};
@@ -120,10 +122,11 @@ impl Broker {
         // Fetch backlogs only for changes that can lose messages: the backlog of the queue itself, and the backlogs of
         // its dead-letter targets that have a length limit.
         let mut routes = Vec::new();
-        let mut targets: HashMap<GroupId, Vec<Arc<EffectiveSettings>>> = HashMap::new();
+        let mut targets: FxHashMap<GroupId, Vec<Arc<EffectiveSettings>>> = FxHashMap::default();
         warren_env::blocking::in_place(|| {
-            let changed: HashMap<GroupId, &Change> =
-                changes.iter().map(|change| (change.queue.group, &**change)).collect();
+            let changed = LazyCell::new(|| -> FxHashMap<GroupId, &Change> {
+                changes.iter().map(|change| (change.queue.group, &**change)).collect()
+            });
             for (at, change) in changes.iter().enumerate().filter(|(_, change)| !change.cost.is_free()) {
                 let reach = Reach::of(after, me, &change.queue, &change.new);
                 for target in reach.queues() {
@@ -151,9 +154,11 @@ impl Broker {
             let is_gone = || latest.queue_of_group(group).is_none_or(|queue| self.router.has_ended_with_home(queue));
             backlogs.get(&group).copied().or_else(|| is_gone().then(Backlog::default))
         };
-        let mut filled: HashMap<GroupId, Backlog> =
+        let mut filled: FxHashMap<GroupId, Backlog> =
             targets.keys().filter_map(|group| Some((*group, backlog_of(*group)?))).collect();
 
+        // Most queues are alike and empty, and so cost the same as the one before them.
+        let mut last_cost = None;
         for (at, old_reach, reach) in routes {
             let change = &mut *changes[at];
             let backlog = backlog_of(change.queue.group);
@@ -166,7 +171,12 @@ impl Broker {
 
             // Assume that the old targets have room, because they may have it by the time a message is dead-lettered.
             let old_route: DeadLetterRoute = old_reach.route(|_| u64::MAX);
-            change.cost = Cost::of_change((&*change.old, old_route), (&*change.new, route), backlog);
+            let inputs = (Arc::as_ptr(&change.old).addr(), old_route, Arc::as_ptr(&change.new).addr(), route, backlog);
+            change.cost = match last_cost {
+                Some((same, cost)) if same == inputs => cost,
+                _ => Cost::of_change((&*change.old, old_route), (&*change.new, route), backlog),
+            };
+            last_cost = Some((inputs, change.cost));
 
             // Queues that share a target share its room. Count this queue's dead letters before assessing the next
             // queue.

@@ -21,9 +21,8 @@ pub(super) enum Reach {
 
 impl Reach {
     pub fn of(view: &View, me: NodeId, source: &Queue, settings: &EffectiveSettings) -> Self {
-        let Some((vhost, name)) = view.vhost(&source.vhost).zip(settings.dead_letter_exchange()) else {
-            return Reach::Nowhere;
-        };
+        let Some(name) = settings.dead_letter_exchange() else { return Reach::Nowhere };
+        let Some(vhost) = view.vhost(&source.vhost) else { return Reach::Nowhere };
 
         let mut passes_other_exchanges = false;
         let mut trace = |key: &[u8]| {
