@@ -19,7 +19,7 @@ const STEPS: u64 = 1000;
 
 /// For each node and second, a little above what the heartbeats and the simulation itself cause. One more timer a
 /// second exceeds it.
-const MAX_WAKE_UPS: f64 = 52.4;
+const MAX_WAKE_UPS: f64 = 39.6;
 
 pub async fn run(world: &World) -> Attempt {
     Queue::new("replicated", QueueKind::Quorum, 3).declare_at(0).await?;

@@ -14,6 +14,8 @@ pub(super) const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest interval while the node keeps a disk reserve, whose size has to keep up with a burst of publishes.
 const RESERVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The same while the stores' demand stands still, as on an idle node.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval during an alarm, which bounds how long publishers stay blocked after space was freed.
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The fastest rate at which a disk is assumed to fill.
@@ -36,6 +38,7 @@ pub type Demand = Box<dyn Fn() -> DiskDemand + Send>;
 pub(super) struct Disks {
     directories: Vec<PathBuf>,
     demand: Demand,
+    last_demand: Option<DiskDemand>,
     reserve: Reserve,
 }
 
@@ -46,13 +49,14 @@ pub(super) struct Reading {
     /// The bytes that stay free once the node has flushed its pending writes and filled its reserve.
     pub spare: u64,
     has_reserve: bool,
+    is_idle: bool,
 }
 
 impl Disks {
     pub fn new(mut directories: Vec<PathBuf>, demand: Demand) -> Self {
         directories.sort();
         directories.dedup();
-        Disks { reserve: Reserve::new(directories.clone()), directories, demand }
+        Disks { reserve: Reserve::new(directories.clone()), directories, demand, last_demand: None }
     }
 
     /// Adjusts the reserve, and measures what is left. Blocks.
@@ -63,14 +67,17 @@ impl Disks {
         let lacking = self.reserve.adjust(demand);
         let free = free(&self.directories)?;
         let spare = free.saturating_sub(demand.unwritten + lacking);
-        Ok(Reading { size: size(&self.directories)?, free, spare, has_reserve: self.reserve.is_kept() })
+        let is_idle = self.last_demand.replace(demand) == Some(demand);
+        Ok(Reading { size: size(&self.directories)?, free, spare, has_reserve: self.reserve.is_kept(), is_idle })
     }
 }
 
 impl Reading {
     /// The time until the next check.
     pub fn pause(&self, limit: u64) -> Duration {
-        pause(self.spare, limit).min(if self.has_reserve { RESERVE_CHECK_INTERVAL } else { MAX_CHECK_INTERVAL })
+        let for_reserve =
+            if self.is_idle && self.spare >= limit { IDLE_CHECK_INTERVAL } else { RESERVE_CHECK_INTERVAL };
+        pause(self.spare, limit).min(if self.has_reserve { for_reserve } else { MAX_CHECK_INTERVAL })
     }
 }
 

@@ -8,7 +8,7 @@ use warren_env::tick;
 use super::{Alarms, Exhaustion, Resource, disk, exhaustion, memory};
 use crate::tasks::Tasks;
 
-/// How long a starting node waits for the alarms of reachable peers, which send them ten times a second.
+/// How long a starting node waits for the alarms of reachable peers, whose heartbeats carry them.
 const PEER_ALARMS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a starting node waits for the first check of its disk, which may hang.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 /// The longest interval between two checks.
-const LONGEST_PERIOD: Duration = Duration::from_secs(1);
+const LONGEST_PERIOD: Duration = Duration::from_secs(5);
 
 /// What the writer is doing: a number that is odd while a write runs and never the same for two writes.
 #[derive(Default)]

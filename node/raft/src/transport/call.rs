@@ -253,6 +253,7 @@ impl Transport {
                 return client_call(target, &inner.secrets.current, None, method, payload, timeout).await;
             }
         };
+        inner.note_traffic();
 
         // Calls to a peer share one connection, which is dialled on first use.
         let remote =

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, info, warn};
 use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
-use warren_proto::peer::{Beat, Frame, LaneReceipt, frame};
+use warren_proto::peer::{Beat, BeatPace, Frame, LaneReceipt, frame};
 
 use super::dial::{self, DialError, Dialed};
 use super::fragment;
@@ -128,14 +128,14 @@ impl RemotePeer {
     }
 
     /// Sends a heartbeat.
-    pub(crate) fn beat(&self, sequence: u64, notice: u32) {
+    pub(crate) fn beat(&self, sequence: u64, notice: u32, pace: BeatPace) {
         let control = &self.lanes[Lane::Control.number()];
         if control.is_open() {
             self.round_trip.lock().on_beat_sent(sequence);
             // A full lane drops the heartbeat, which is harmless: the peer takes any frame as a sign of life.
             let heard = self.heard.load(Ordering::Relaxed);
-            let _ =
-                control.push(Frame { kind: Some(frame::Kind::Beat(Beat { sequence, heard, notice })) }, OnBreak::Drop);
+            let beat = Beat { sequence, heard, notice, pace: pace.into() };
+            let _ = control.push(Frame { kind: Some(frame::Kind::Beat(beat)) }, OnBreak::Drop);
         }
     }
 
@@ -154,10 +154,10 @@ impl RemotePeer {
     }
 
     /// Gives up the lanes if the peer has not acknowledged a heartbeat for `limit`. Hearing its own proves nothing
-    /// about this direction. The time for which this process was `stalled` does not count.
-    pub(crate) fn check_replies(&self, now: Instant, limit: Duration, stalled: Duration) {
+    /// about this direction. The time for which this node was `excused` from sending does not count.
+    pub(crate) fn check_replies(&self, now: Instant, limit: Duration, excused: Duration) {
         let mut replies = self.replies.lock();
-        replies.at = replies.at.map(|at| (at + stalled).min(now));
+        replies.at = replies.at.map(|at| (at + excused).min(now));
         if replies.at.is_some_and(|at| now.saturating_duration_since(at) > limit) {
             replies.at = None;
             info!(peer = %self.name, "peer not responding, reconnecting");
@@ -306,6 +306,8 @@ impl LaneDialer {
         let relay_service =
             (!relayed && response.metadata().contains_key(relay::HEADER)).then(|| dialed.client.clone());
         self.remote.route.send_replace(Some(Route { relays, opened_at: Instant::now(), relay_service }));
+        // The peer learns this node's alarms from its first heartbeat.
+        self.inner.note_traffic();
 
         let mut acks = response.into_inner();
         let replies = async {

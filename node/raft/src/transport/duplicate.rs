@@ -91,6 +91,10 @@ impl Inner {
             is_duplicate: false,
         });
 
+        // The verdict counts the incumbent's heartbeats, so it must not be idle.
+        if matches!(incumbent, Incumbent::Beating(_)) {
+            self.note_traffic();
+        }
         let was_known = contender.is_duplicate;
         match contender.attempt(incumbent, now) {
             Verdict::Admit => {

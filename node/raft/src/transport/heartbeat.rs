@@ -9,13 +9,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
-use warren_proto::peer::Beat;
+use warren_proto::peer::{Beat, BeatPace};
 
 use super::liveness::{BEAT_INTERVAL, ProcessId};
+use super::pace::{self, Pacer};
 use super::{Inner, Transport};
 
-/// Once this node's last heartbeat is this old, a heartbeat from a peer triggers the next one early.
-const FOLLOW_AFTER: Duration = Duration::from_millis(80);
+/// Once this node's next heartbeat is due within this time, a heartbeat from a peer triggers it early.
+const FOLLOW_WITHIN: Duration = Duration::from_millis(20);
 /// Added to the interval after a peer has triggered a heartbeat, so that the same peer's timer fires first again.
 const FOLLOWER_BEAT_DELAY: Duration = Duration::from_millis(10);
 
@@ -32,7 +33,8 @@ pub(super) fn announced_part(notice: u32) -> u32 {
 
 impl Transport {
     /// Calls `gauge` before each heartbeat with the gauges of the reachable peers, and sends them the 24 bits that it
-    /// returns. It must not block. The first call counts.
+    /// returns. It must not block. The first call counts. While it returns anything but 0, it is called every
+    /// [`BEAT_INTERVAL`].
     pub fn exchange_gauges(&self, gauge: impl Fn(&[(NodeId, u32)]) -> u32 + Send + Sync + 'static) {
         let _ = self.inner.gauge.set(Box::new(gauge));
     }
@@ -40,7 +42,9 @@ impl Transport {
     /// Sets the bits that every heartbeat carries from now on. Since they are repeated, they also reach peers that lost
     /// a message or connect later.
     pub fn set_notice(&self, notice: u32) {
-        self.inner.notice.store(notice, Ordering::Relaxed);
+        if self.inner.notice.swap(notice, Ordering::Relaxed) != notice {
+            self.inner.note_traffic();
+        }
     }
 
     /// The notices of the live peers. It is `None` for one that this node can send to, but has not heard yet.
@@ -68,31 +72,43 @@ impl Inner {
     pub(super) async fn run_heartbeats(&self) {
         let mut last = Instant::now();
         let mut next = last;
+        let mut pacer = Pacer::new(last);
+        let mut pace = BeatPace::BeatRegular;
         for sequence in 1.. {
+            let interval = pace::interval(pace);
             let leads = loop {
                 tokio::select! {
                     () = tokio::time::sleep_until(next) => break true,
-                    () = self.beat_arrived.notified() => {}
+                    () = self.beat_wanted.notified() => {}
                 }
-                if last.elapsed() >= FOLLOW_AFTER {
+                if last.elapsed() + FOLLOW_WITHIN >= interval || (pace == BeatPace::BeatIdle && self.must_wake()) {
                     break false;
                 }
             };
 
             let now = Instant::now();
-            next = now + if leads { BEAT_INTERVAL } else { BEAT_INTERVAL + FOLLOWER_BEAT_DELAY };
-            let late = now.saturating_duration_since(last).saturating_sub(BEAT_INTERVAL);
-            // If this task is more than one interval late, assume that this process was suspended, and do not count
-            // that time as the peers' silence. Shorter delays are ordinary jitter, which the detector should measure.
+            let elapsed = now.saturating_duration_since(std::mem::replace(&mut last, now));
+            // If this task is late by more than a regular interval, assume that this process was suspended, and do not
+            // count that time as the peers' silence. Shorter delays are ordinary jitter, which the detector should
+            // measure.
+            let late = elapsed.saturating_sub(interval);
             let stalled = if late > BEAT_INTERVAL { late } else { Duration::ZERO };
-            last = now;
+            // Peers cannot reply to heartbeats that an idle node has left out.
+            let skipped = elapsed.min(interval).saturating_sub(BEAT_INTERVAL);
 
-            let notice = self.notice.load(Ordering::Relaxed) | (self.read_gauge() << GAUGE_SHIFT);
+            let gauge = self.read_gauge();
+            pace = match pacer.choose(&self.activity, self.pace_of_peers(), now) {
+                BeatPace::BeatIdle if gauge != 0 => BeatPace::BeatRegular,
+                chosen => chosen,
+            };
+            next = now + pace::interval(pace) + if leads { Duration::ZERO } else { FOLLOWER_BEAT_DELAY };
+
+            let notice = self.notice.load(Ordering::Relaxed) | (gauge << GAUGE_SHIFT);
             for remote in self.remotes.read().values() {
-                remote.beat(sequence, notice);
-                remote.check_replies(now, self.suspicion.max, stalled);
+                remote.beat(sequence, notice, pace);
+                remote.check_replies(now, self.suspicion.max, stalled + skipped);
             }
-            self.check_peers(now, stalled);
+            self.check_peers(now, stalled, pace);
             self.update_window_scale();
         }
     }
@@ -104,7 +120,7 @@ impl Inner {
         gauge(&peers.collect::<Vec<_>>())
     }
 
-    fn check_peers(&self, now: Instant, stalled: Duration) {
+    fn check_peers(&self, now: Instant, stalled: Duration, pace: BeatPace) {
         let nodes: Vec<NodeId> = self.detectors.lock().keys().copied().collect();
         let mut suspected_since = Vec::new();
         for node in nodes {
@@ -114,16 +130,19 @@ impl Inner {
             self.detect(node, |detector| {
                 detector.routed(is_routed.unwrap_or(true), now);
                 let change = detector.check_silence(now, self.suspicion, stalled);
+                if pace::is_probe(pace) {
+                    detector.probed(now);
+                }
                 suspected_since.extend(is_routed.and(detector.suspected_since()));
                 change
             });
         }
-        self.pauses.lock().check(now, suspected_since.into_iter().min());
+        self.pauses.lock().check(now, suspected_since.into_iter().min(), pace::interval(pace));
     }
 
-    /// Stores the notice of a peer's heartbeat.
-    pub(super) fn record_notice(&self, node: NodeId, process: ProcessId, beat: &Beat) {
-        let news = self.detector(node).lock().record_notice(process, beat.sequence, beat.notice);
+    /// Stores the notice and the pace of a peer's heartbeat.
+    pub(super) fn record_beat(&self, node: NodeId, process: ProcessId, beat: &Beat) {
+        let news = self.detector(node).lock().record_beat(process, beat);
         if news {
             self.notice_changes.send_modify(|n| *n += 1);
         }
@@ -131,7 +150,7 @@ impl Inner {
 
     /// Records a peer's heartbeat. Returns whether this node's own heartbeats will acknowledge it.
     pub(super) fn replies_by_beat(&self, node: NodeId, beat: &Beat) -> bool {
-        self.beat_arrived.notify_one();
+        self.beat_wanted.notify_one();
         self.remotes.read().get(&node).is_some_and(|remote| {
             remote.on_beat(beat);
             remote.has_control_lane()

@@ -319,7 +319,7 @@ impl PeerService {
             let bytes = frame.encoded_len();
             inlet.received.fetch_add(bytes as u64, Ordering::Relaxed);
             if let Some(frame::Kind::Beat(beat)) = &frame.kind {
-                self.inner.record_notice(peer.node, process, beat);
+                self.inner.record_beat(peer.node, process, beat);
                 let mut answers = !self.inner.replies_by_beat(peer.node, beat) && beat.sequence % BEATS_PER_REPLY == 0;
                 if round_trip::is_timed(beat.sequence) {
                     let data = self.inner.data_received(peer.node);

@@ -1,11 +1,12 @@
 //! The failure detector. Heartbeats arrive every 100 ms on the control lane, and a peer whose recent heartbeats were
-//! irregular may be silent for longer before it is suspected.
+//! irregular may be silent for longer before it is suspected. So may an [idle](super::pace) one, until it is probed.
 //!
 //! This is the only place that decides a peer's [`PeerStatus`].
 
 use std::time::Duration;
 
 use warren_env::time::Instant;
+use warren_proto::peer::{Beat, BeatPace};
 
 use super::duplicate::Incumbent;
 use super::heartbeat::announced_part;
@@ -13,6 +14,13 @@ use crate::defect::Defect;
 
 /// How often a heartbeat is sent.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// How often an idle node sends one.
+pub(super) const IDLE_BEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// How much longer than usual an idle peer is silent.
+const IDLE_SILENCE: Duration = IDLE_BEAT_INTERVAL.saturating_sub(BEAT_INTERVAL);
+/// How long an idle peer counts as having been silent when it is probed. That is the mean silence of a busy peer at the
+/// moment of a request.
+const SILENCE_AT_PROBE: Duration = Duration::from_millis(50);
 /// A peer is suspected once its control lane has been broken for this long.
 const BROKEN_GRACE: Duration = Duration::from_millis(250);
 /// How long a refused dial shows that nobody listens. A peer that is away is dialled at least twice as often.
@@ -20,6 +28,7 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
 /// The factor by which each received frame shrinks the remembered largest gap. With heartbeats alone, one delay is
 /// forgotten in seconds.
 const GAP_DECAY: f64 = 0.98;
+const IDLE_GAP_DECAY: f64 = 0.9;
 
 /// What this node knows of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -116,6 +125,10 @@ pub(crate) struct Detector {
     gap: f64,
     /// The peer's last notice, and the beat that it came with.
     notice: Option<(u64, u32)>,
+    /// The pace of that beat.
+    pace: BeatPace,
+    /// When this node first probed the peer since hearing it.
+    probed_at: Option<Instant>,
     /// Control lanes open now, and since when there is none.
     control_lanes: u32,
     broken_at: Option<Instant>,
@@ -170,6 +183,7 @@ impl Detector {
         self.broken_at = None;
         self.refused_at = None;
         self.last_heard = Some(now);
+        self.probed_at = None;
 
         let mut changes = Vec::new();
         if self.process != Some(process) {
@@ -191,9 +205,14 @@ impl Detector {
             return None;
         }
         if let Some(last) = self.last_heard {
-            let gap = now.saturating_duration_since(last).as_secs_f64();
-            self.gap = gap.max(self.gap * GAP_DECAY);
+            // An idle peer's heartbeat stands for several: its announced delay is no jitter, and old jitter fades as
+            // quickly as with regular heartbeats.
+            let (announced, decay) =
+                if self.is_idle() { (IDLE_SILENCE, IDLE_GAP_DECAY) } else { (Duration::ZERO, GAP_DECAY) };
+            let gap = now.saturating_duration_since(last + announced).as_secs_f64();
+            self.gap = gap.max(self.gap * decay);
         }
+        self.probed_at = None;
         self.last_heard = Some(now);
         self.revive(process)
     }
@@ -207,12 +226,14 @@ impl Detector {
         Some(Change::Up(process.incarnation))
     }
 
-    /// A beat of the peer came with this notice. Returns whether it changes what is known.
-    pub(crate) fn record_notice(&mut self, process: ProcessId, sequence: u64, notice: u32) -> bool {
+    /// A beat of the peer has arrived. Returns whether its notice changes what is known.
+    pub(crate) fn record_beat(&mut self, process: ProcessId, beat: &Beat) -> bool {
+        let Beat { sequence, notice, .. } = *beat;
         // Ignore outdated heartbeats, which may still arrive on a connection that has been replaced.
         if !self.is_up() || self.process != Some(process) || self.notice.is_some_and(|(last, _)| sequence <= last) {
             return false;
         }
+        self.pace = beat.pace();
         let before = self.notice.replace((sequence, notice));
         before.is_none_or(|(_, known)| announced_part(known) != announced_part(notice))
     }
@@ -222,6 +243,26 @@ impl Detector {
         self.notice.map(|(_, notice)| notice)
     }
 
+    /// The pace of the peer's last heartbeat, while it is reachable.
+    pub(crate) fn pace(&self) -> Option<BeatPace> {
+        self.is_up().then_some(self.pace)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.pace == BeatPace::BeatIdle
+    }
+
+    /// This node has sent a heartbeat that an idle peer answers at once.
+    pub(crate) fn probed(&mut self, now: Instant) {
+        self.probed_at.get_or_insert(now);
+    }
+
+    /// The part of the peer's silence that it has announced, and that no probe has cut short.
+    fn idle_silence(&self, last_heard: Instant) -> Duration {
+        let until_probe = self.probed_at.map(|at| at.saturating_duration_since(last_heard + SILENCE_AT_PROBE));
+        if self.is_idle() { IDLE_SILENCE.min(until_probe.unwrap_or(Duration::MAX)) } else { Duration::ZERO }
+    }
+
     fn suspect(&mut self) -> Option<Change> {
         if !self.is_up() {
             return None;
@@ -229,6 +270,7 @@ impl Detector {
         if !Defect::StaleAlarms.is_injected() {
             self.notice = None;
         }
+        self.pace = BeatPace::BeatRegular;
         self.status = PeerStatus::Suspected;
         Some(Change::Suspected)
     }
@@ -290,6 +332,7 @@ impl Detector {
         // The silence of a peer that was never heard counts from the first check.
         let last_heard = *self.last_heard.insert(self.last_heard.map_or(now, excused));
         self.broken_at = self.broken_at.map(excused);
+        self.probed_at = self.probed_at.map(excused);
         if let Outbound::BrokenSince(since) = self.outbound {
             let timed_out = now.saturating_duration_since(excused(since)) > suspicion.net_ticktime;
             self.outbound = if timed_out { Outbound::TimedOut } else { Outbound::BrokenSince(excused(since)) };
@@ -301,7 +344,11 @@ impl Detector {
             PeerStatus::Reachable => {
                 let limit = Duration::from_secs_f64(4.0 * self.gap).clamp(suspicion.min, suspicion.max);
                 let broken = self.broken_at.is_some_and(|t| now.saturating_duration_since(t) > BROKEN_GRACE);
-                if silence > limit || broken || timed_out { self.suspect() } else { None }
+                if silence > limit + self.idle_silence(last_heard) || broken || timed_out {
+                    self.suspect()
+                } else {
+                    None
+                }
             }
             PeerStatus::Suspected if self.stopping => self.depart(Departure::Stopped).pop(),
             PeerStatus::Suspected if timed_out => self.depart(Departure::TimedOut).pop(),
@@ -318,6 +365,35 @@ mod tests {
 
     fn ms(n: u64) -> Duration {
         Duration::from_millis(n)
+    }
+
+    fn beat(sequence: u64, notice: u32) -> Beat {
+        Beat { sequence, notice, ..Beat::default() }
+    }
+
+    /// The milliseconds from an idle peer's last heartbeat until it is suspected.
+    fn silence_of_idle_peer(probed_after: Option<u64>) -> Option<u64> {
+        let t = Instant::now();
+        let mut d = Detector::default();
+        d.opened(LIFE, t);
+        for n in 0..=10 {
+            assert_eq!(check_silence(&mut d, t + ms(510 * n)), None);
+            d.heard(LIFE, t + ms(510 * n));
+            d.record_beat(LIFE, &Beat { pace: BeatPace::BeatIdle.into(), ..beat(n + 1, 0) });
+        }
+        (0..2000).step_by(10).find(|silence| {
+            let now = t + ms(5100 + silence);
+            if probed_after.is_some_and(|after| *silence >= after) {
+                d.probed(now);
+            }
+            check_silence(&mut d, now).is_some()
+        })
+    }
+
+    #[test]
+    fn an_idle_peer_may_be_silent_for_longer_until_it_is_probed() {
+        let silences = [None, Some(0), Some(300), Some(800)].map(silence_of_idle_peer);
+        assert_eq!(silences, [910, 510, 760, 910].map(Some));
     }
 
     #[test]
@@ -434,16 +510,16 @@ mod tests {
         let mut d = Detector::default();
         d.opened(LIFE, t);
         assert_eq!(d.notice(), None);
-        assert!(d.record_notice(LIFE, 5, 0), "that it has nothing to say is news");
-        assert!(d.record_notice(LIFE, 6, 2));
-        assert!(!d.record_notice(LIFE, 7, 2));
-        assert!(!d.record_notice(LIFE, 6, 0), "an old beat that came late");
+        assert!(d.record_beat(LIFE, &beat(5, 0)), "that it has nothing to say is news");
+        assert!(d.record_beat(LIFE, &beat(6, 2)));
+        assert!(!d.record_beat(LIFE, &beat(7, 2)));
+        assert!(!d.record_beat(LIFE, &beat(6, 0)), "an old beat that came late");
         assert_eq!(d.notice(), Some(2));
         let next = ProcessId { incarnation: 7, start: 2 };
         d.opened(next, t);
         assert_eq!(d.notice(), None, "another process");
-        assert!(!d.record_notice(LIFE, 8, 2), "the old process's last words");
-        assert!(d.record_notice(next, 1, 1));
+        assert!(!d.record_beat(LIFE, &beat(8, 2)), "the old process's last words");
+        assert!(d.record_beat(next, &beat(1, 1)));
         assert_eq!(d.check_silence(t + ms(2000), Suspicion::default(), Duration::ZERO), Some(Change::Suspected));
         assert_eq!(d.notice(), None);
     }

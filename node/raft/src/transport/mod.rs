@@ -26,6 +26,7 @@ mod lane;
 mod listener;
 mod liveness;
 mod marks;
+mod pace;
 mod pauses;
 mod peer_status;
 mod receipt;
@@ -183,8 +184,9 @@ pub(crate) struct Inner {
     /// When each incompatible node was last logged.
     incompatible_logged: Mutex<HashMap<NodeId, Instant>>,
     stop: CancellationToken,
-    /// Notified of each heartbeat from any peer.
-    beat_arrived: Notify,
+    /// Notified of each heartbeat from any peer, and of the first traffic after one of this node.
+    beat_wanted: Notify,
+    activity: pace::Activity,
     /// The bits that every heartbeat carries. See [`Transport::set_notice`].
     notice: AtomicU32,
     gauge: std::sync::OnceLock<heartbeat::Gauge>,
@@ -259,7 +261,8 @@ impl Transport {
             refusal_logged: Mutex::default(),
             incompatible_logged: Mutex::default(),
             stop,
-            beat_arrived: Notify::new(),
+            beat_wanted: Notify::new(),
+            activity: pace::Activity::default(),
             notice: AtomicU32::new(0),
             gauge: std::sync::OnceLock::new(),
             notice_changes: watch::Sender::new(0),

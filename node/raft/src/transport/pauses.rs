@@ -8,28 +8,32 @@ use std::time::Duration;
 
 use warren_env::time::Instant;
 
-use super::Transport;
+use super::{BEAT_INTERVAL, Transport};
 
 /// Pauses that are remembered. Older ones count as ordinary time.
 const MAX_PAUSES: usize = 1024;
-/// A longer gap between two rounds of heartbeats is a pause of this process.
-const STALL: Duration = Duration::from_millis(500);
+/// A round of heartbeats that is later than this shows a pause of this process.
+const STALL: Duration = Duration::from_millis(400);
 
 pub(super) struct Pauses {
     /// Disjoint, oldest first.
     past: VecDeque<Range<Instant>>,
     checked_at: Instant,
+    /// The time from `checked_at` until the next check is due.
+    interval: Duration,
 }
 
 impl Pauses {
     pub(super) fn new(now: Instant) -> Self {
-        Pauses { past: VecDeque::new(), checked_at: now }
+        Pauses { past: VecDeque::new(), checked_at: now, interval: BEAT_INTERVAL }
     }
 
-    /// Notes that this process runs, and since when a peer that is still suspected has been silent.
-    pub(super) fn check(&mut self, now: Instant, suspected_since: Option<Instant>) {
+    /// Notes that this process runs, and since when a peer that is still suspected has been silent. The next check
+    /// is due after `interval`.
+    pub(super) fn check(&mut self, now: Instant, suspected_since: Option<Instant>, interval: Duration) {
         let start = self.stalled_since(now).into_iter().chain(suspected_since).min();
         self.checked_at = now;
+        self.interval = interval;
         let Some(mut start) = start else { return };
 
         while let Some(last) = self.past.back().filter(|last| last.end >= start) {
@@ -43,7 +47,7 @@ impl Pauses {
     }
 
     fn stalled_since(&self, now: Instant) -> Option<Instant> {
-        (now.saturating_duration_since(self.checked_at) > STALL).then_some(self.checked_at)
+        (now.saturating_duration_since(self.checked_at) > self.interval + STALL).then_some(self.checked_at)
     }
 
     fn within(&self, period: Duration, now: Instant) -> Duration {
@@ -72,13 +76,14 @@ mod tests {
         let at = |ms| start + Duration::from_millis(ms);
         let mut pauses = Pauses::new(start);
         for ms in (100..=3000).step_by(100) {
-            pauses.check(at(ms), (1500..=2000).contains(&ms).then_some(at(1000)));
+            pauses.check(at(ms), (1500..=2000).contains(&ms).then_some(at(1000)), BEAT_INTERVAL);
         }
         let within = |pauses: &Pauses, period, now| pauses.within(Duration::from_millis(period), at(now)).as_millis();
         assert_eq!([500, 1200, 9000].map(|period| within(&pauses, period, 3000)), [0, 200, 1000]);
 
         assert_eq!(within(&pauses, 9000, 8000), 6000);
-        pauses.check(at(8000), Some(at(7000)));
+        pauses.check(at(8000), Some(at(7000)), 5 * BEAT_INTERVAL);
         assert_eq!(within(&pauses, 9000, 8000), 6000);
+        assert_eq!(within(&pauses, 600, 8600), 0, "an idle node is not stalled");
     }
 }

@@ -117,6 +117,7 @@ impl Inner {
 
     pub(super) fn control_broke(&self, node: NodeId) {
         self.detector(node).lock().broke(Instant::now());
+        self.note_traffic();
     }
 
     /// Nobody listens at a peer's address.
@@ -154,5 +155,6 @@ impl Inner {
             }
         }
         self.notice_changes.send_modify(|n| *n += 1);
+        self.note_traffic();
     }
 }

@@ -35,6 +35,7 @@ impl Transport {
         if is_lost() {
             return Err(frame);
         }
+        self.inner.note_traffic();
         let remotes = self.inner.remotes.read();
         let Some(remote) = remotes.get(&peer) else { return Err(frame) };
 

@@ -98,6 +98,50 @@ fn a_peer_is_down_behind_a_cut_and_after_a_crash() {
     run_until(&network, &[&a], || a.run(async { a.transport.has_exited(crashed) }));
 }
 
+/// Runs the nodes until `done`, and returns the milliseconds that this took.
+fn time_until(network: &Network, nodes: &[&Node], done: impl Fn(u64) -> bool) -> u64 {
+    let steps = std::cell::Cell::new(0);
+    run_until(network, nodes, || done(steps.replace(steps.get() + 1)));
+    steps.get() - 1
+}
+
+/// Two nodes that have had no traffic for three seconds and `extra_ms`.
+fn idle_pair(extra_ms: u64) -> (Network, Node, Node) {
+    let (network, a, b) = pair();
+    [&a, &b].iter().for_each(|node| node.transport.set_may_idle(true));
+    time_until(&network, &[&a, &b], |ms| ms == 3000 + extra_ms);
+    (network, a, b)
+}
+
+#[test]
+fn idle_nodes_send_two_heartbeats_a_second_and_a_new_notice_at_once() {
+    let (network, a, b) = idle_pair(0);
+    let remote = a.transport.inner.remote(b.transport.me()).unwrap();
+    let beats = || remote.heard.load(std::sync::atomic::Ordering::Relaxed);
+    let (mut events, before) = (a.transport.events(), beats());
+    time_until(&network, &[&a, &b], |ms| ms == 5000);
+    assert!((9..=11).contains(&(beats() - before)), "{}", beats() - before);
+
+    let before = beats();
+    run_until(&network, &[&a, &b], || beats() > before);
+    b.run(async { b.transport.set_notice(2) });
+    let took_ms = time_until(&network, &[&a, &b], |_| a.transport.notices() == [(b.transport.me(), Some(2))]);
+    assert!(took_ms < 20, "{took_ms}");
+
+    time_until(&network, &[&a, &b], |ms| ms == 3000);
+    assert!(events.try_recv().is_err(), "a change of pace neither suspects a peer nor breaks a lane");
+}
+
+#[test]
+fn a_peer_that_froze_while_idle_is_suspected_within_half_a_second_of_the_first_frame() {
+    for phase_ms in (0..500).step_by(100) {
+        let (network, a, b) = idle_pair(phase_ms);
+        a.run(async { a.transport.send(b.transport.me(), Lane::Append, frame(vec![0; 8])).unwrap() });
+        let took_ms = time_until(&network, &[&a], |_| !a.sees(&b));
+        assert!((350..530).contains(&took_ms), "{took_ms} ms in phase {phase_ms}");
+    }
+}
+
 #[test]
 fn retained_frames_arrive_once_and_in_order_whichever_direction_breaks() {
     let (network, a, b) = pair();
