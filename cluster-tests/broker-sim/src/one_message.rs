@@ -1,5 +1,7 @@
 //! Bounds the peer frames, syncs and log bytes of a message that shares them with no other. Processor time at ordinary
 //! rates follows these counts. The leader, the publisher and the consumer are on three nodes, which is the dearest case.
+//!
+//! It also bounds the syncs of acknowledgements in a steady stream of messages to many queues.
 
 use std::time::Duration;
 
@@ -30,6 +32,13 @@ const MAX_SYNCS: f64 = 6.1;
 /// Two entries on each node, as the log writer counts them.
 const MAX_LOG_BYTES: f64 = 1080.0;
 
+/// So many that no acknowledgement meets a publish to its own queue, and that they are in both shards.
+const MANY_QUEUES: usize = 24;
+/// The times between publishes to those. They vary, so that acknowledgements do not meet publishes by chance.
+const SHORT_PERIODS_MS: [u64; 4] = [6, 10, 8, 8];
+/// The syncs with a consumer, as a multiple of those without.
+const MAX_SYNC_RATIO: f64 = 1.1;
+
 pub async fn run(world: &World) -> Attempt {
     Queue::new(QUEUE, QueueKind::Quorum, 3).declare_at(0).await?;
     let mut sender = connect(1).await?;
@@ -57,7 +66,58 @@ pub async fn run(world: &World) -> Attempt {
     if now() - began > PERIOD_MS {
         violation!("a commit waited {} ms for the next publish", now() - began);
     }
+    share_syncs(world).await
+}
+
+async fn share_syncs(world: &World) -> Attempt {
+    let mut sender = connect(0).await?;
+    let mut consumer = connect(0).await?;
+    let [read, unread] =
+        ["read", "unread"].map(|name| (0..MANY_QUEUES).map(|n| format!("{name}-{n}")).collect::<Vec<_>>());
+    for name in read.iter().chain(&unread) {
+        Queue::new(name, QueueKind::Quorum, 3).declare(&mut sender).await?;
+    }
+    for name in &read {
+        consumer.call(BasicConsume { queue: short(name), ..Default::default() }).await?;
+    }
+
+    let without = syncs_of_stream(world, &mut sender, &unread).await?;
+    let with = tokio::select! {
+        syncs = syncs_of_stream(world, &mut sender, &read) => syncs?,
+        failed = acknowledge_all(&mut consumer) => return failed,
+    };
+    note!("a stream of messages took {with} syncs with a consumer, and {without} without");
+    if with as f64 > MAX_SYNC_RATIO * without as f64 {
+        violation!("acknowledgements raised the syncs of a stream of messages from {without} to {with}");
+    }
+
+    sleep(Duration::from_millis(2 * PERIOD_MS)).await;
+    assert_eq!(world.queue_stats(&read[0]).await?.unacknowledged, 0, "the stream has ended");
     Ok(())
+}
+
+/// Publishes to the queues in turn, and returns the syncs from the second turn on.
+async fn syncs_of_stream(world: &World, sender: &mut Client, queues: &[String]) -> Attempt<u64> {
+    let mut before = 0;
+    for turn in 0..6 {
+        if turn == 1 {
+            before = Counts::of(world)?.syncs;
+        }
+        for (queue, period_ms) in queues.iter().zip(SHORT_PERIODS_MS.into_iter().cycle()) {
+            publisher::publish(sender, "", queue, &Bytes::from_static(b"order"));
+            sender.flush()?;
+            sleep(Duration::from_millis(period_ms)).await;
+        }
+    }
+    Ok(Counts::of(world)?.syncs - before)
+}
+
+async fn acknowledge_all(consumer: &mut Client) -> Attempt {
+    loop {
+        let delivery_tag = delivery(consumer).await?.method.delivery_tag;
+        consumer.send(BasicAck { delivery_tag, multiple: false });
+        consumer.flush()?;
+    }
 }
 
 async fn pass_steadily(sender: &mut Client, consumer: &mut Client) -> Attempt {

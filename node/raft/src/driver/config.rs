@@ -27,8 +27,8 @@ pub struct DriverConfig {
     pub read_deadline_ticks: u64,
     /// Bytes of commands after which an entry takes no further request.
     pub max_entry_bytes: usize,
-    /// Milliseconds for which deferrable requests wait for one that is not, or longer among many busy groups. With 0
-    /// they never wait.
+    /// Milliseconds for which deferrable requests wait for one that is not, or longer if one is likely to come
+    /// soon. With 0 they never wait.
     pub linger_ms: u64,
     /// Bytes of entries in one append message.
     pub max_append_bytes: u64,

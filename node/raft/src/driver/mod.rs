@@ -9,6 +9,7 @@ mod defects;
 mod group;
 mod hibernation;
 mod leadership;
+mod load;
 mod log;
 pub mod mem_store;
 mod members;
@@ -44,7 +45,7 @@ pub use monitoring::stats::DriverStats;
 pub use monitoring::status::{GroupStatus, MemberStatus};
 pub use open::{GroupSpec, OpenError};
 pub use output::{
-    ChangeError, Event, MemberChange, Outgoing, Output, StopReason, TrafficClass, Work, WorkDone, WriteBatch,
+    ChangeError, Event, MemberChange, Outgoing, Output, Proposed, StopReason, TrafficClass, Work, WorkDone, WriteBatch,
 };
 pub(crate) use replication::catch_up::CatchUpLimits;
 pub use replication::full_disk::STAGING_BYTES;
@@ -58,6 +59,7 @@ use crate::machine::StateMachine;
 use crate::meter::Meter;
 use group::Group;
 use hibernation::Timers;
+use load::Load;
 use receive::EarlyVotes;
 use shared::Shared;
 
@@ -72,6 +74,7 @@ pub struct Driver<M: StateMachine> {
     dirty: VecDeque<usize>,
     /// Groups that are ticked: those that do not sleep, and a few that just fell asleep.
     awake: Vec<usize>,
+    load: Load,
     timers: Timers,
     deadlines: state::deadlines::Deadlines,
     /// The writes that are not durable yet: their number, the time at which they were handed out, and their groups.
@@ -124,7 +127,7 @@ impl<M: StateMachine> Driver<M> {
                 down: FxHashSet::default(),
                 elections: 0,
                 abstains: false,
-                lingering: FxHashMap::default(),
+                deferral: Default::default(),
                 transfer_budget: 0,
                 sending: 0,
                 sending_bytes: 0,
@@ -134,6 +137,7 @@ impl<M: StateMachine> Driver<M> {
             free: Vec::new(),
             dirty: VecDeque::new(),
             awake: Vec::new(),
+            load: Load::default(),
             timers: Timers::default(),
             deadlines: Default::default(),
             in_flight: VecDeque::new(),
@@ -153,10 +157,7 @@ impl<M: StateMachine> Driver<M> {
     /// Sets the node's time for what follows, in ms since 1970. It neither jumps nor goes back.
     pub fn set_clock(&mut self, now_ms: u64) {
         if std::mem::replace(&mut self.shared.now_ms, now_ms) != now_ms {
-            let due: Vec<_> = self.shared.lingering.extract_if(|_, until_ms| *until_ms <= now_ms).collect();
-            for (group, _) in due {
-                self.with(group, |_, _| ());
-            }
+            self.end_due_deferrals();
         }
     }
 
@@ -174,11 +175,6 @@ impl<M: StateMachine> Driver<M> {
     /// Sets whether cluster time may still be far off. Only the metadata's member campaigns meanwhile.
     pub fn set_time_unconfirmed(&mut self, is_unconfirmed: bool) {
         self.shared.is_time_unconfirmed = is_unconfirmed;
-    }
-
-    /// When the first deferred request is due, in the node's time. Set the clock and poll then, even before a tick.
-    pub fn lingers_until_ms(&self) -> Option<u64> {
-        self.shared.lingering.values().min().copied()
     }
 
     /// Widens the windows of replication by this factor, for followers that are far away.
@@ -249,6 +245,7 @@ impl<M: StateMachine> Driver<M> {
     pub fn tick(&mut self, now_ms: u64) {
         self.set_clock(now_ms);
         self.shared.tick += 1;
+        self.load.tick();
 
         let stalled = self.has_stalled(now_ms);
         if stalled != self.shared.stalled {
@@ -446,10 +443,20 @@ impl<M: StateMachine> Driver<M> {
         self.with(group, |g, shared| g.work_done(number, done, shared));
     }
 
-    /// Whether the next round will be quick: few groups are awake, and none has long work ahead.
-    pub fn is_brief(&self) -> bool {
-        let mut active = self.awake.iter().chain(&self.dirty).filter_map(|slot| self.groups.get(*slot)?.as_ref());
-        self.awake.len() + self.dirty.len() <= BRIEF_GROUPS && active.all(|group| group.is_brief(&self.shared))
+    /// Whether the next round will be quick if it also has input for the groups in `addressed`, and gains nothing from
+    /// waiting for more input.
+    pub fn is_brief(&self, addressed: impl Iterator<Item = GroupId>) -> bool {
+        // However heavy the load on a few groups is, each batches its own requests, and a wake-up only delays them.
+        let has_few_groups = self.awake.len() + self.dirty.len() <= BRIEF_GROUPS;
+        if !has_few_groups && self.load.is_heavy() {
+            return false;
+        }
+
+        let writing = self.in_flight.iter().flat_map(|(.., groups)| groups);
+        let named = addressed.chain(writing.chain(self.shared.deferral.until_ms.keys()).copied());
+        let slots = named.filter_map(|group| self.index.get(&group)).chain(&self.dirty);
+        let mut working = slots.filter_map(|slot| self.groups.get(*slot)?.as_ref()).enumerate();
+        working.all(|(count, group)| (has_few_groups || count < BRIEF_GROUPS) && group.is_brief(&self.shared))
     }
 
     /// Whether anything waits for [`poll`](Self::poll).
@@ -467,21 +474,9 @@ impl<M: StateMachine> Driver<M> {
             let Some(slot) = self.dirty.pop_front() else { break };
             let Some(group) = self.groups.get_mut(slot).and_then(Option::as_mut) else { continue };
             group.schedule.dirty = false;
-            out.touched.push(group.replica.id);
-            let unfinished = self.guarded(slot, |group, shared| {
-                let from = shared.messages.len();
-                let unfinished = group.run(shared);
-                group.writes.report_applied(&group.replica, from, shared);
-                group.writes.send_receipts(&group.replica, shared);
-                group.snapshot_if_wanted(shared);
-                unfinished
-            });
-            if unfinished == Some(true) {
-                self.mark(slot);
-            }
-            self.schedule(slot);
-            self.note_deadline(slot);
+            self.run(slot, out);
         }
+        self.release_deferred(out);
 
         let shared = &mut self.shared;
         std::mem::swap(&mut out.messages, &mut shared.messages);
@@ -507,6 +502,25 @@ impl<M: StateMachine> Driver<M> {
         !self.dirty.is_empty()
     }
 
+    /// Lets the group in `slot` work.
+    fn run(&mut self, slot: usize, out: &mut Output) {
+        self.load.count_run();
+        let unfinished = self.guarded(slot, |group, shared| {
+            out.touched.push(group.replica.id);
+            let from = shared.messages.len();
+            let unfinished = group.run(shared);
+            group.writes.report_applied(&group.replica, from, shared);
+            group.writes.send_receipts(&group.replica, shared);
+            group.snapshot_if_wanted(shared);
+            unfinished
+        });
+        if unfinished == Some(true) {
+            self.mark(slot);
+        }
+        self.schedule(slot);
+        self.note_deadline(slot);
+    }
+
     /// Panics if a group that has just run is inconsistent. For tests, directly after the [`poll`](Self::poll) that
     /// filled `out`.
     pub fn check_invariants(&self, out: &Output) {
@@ -518,7 +532,7 @@ impl<M: StateMachine> Driver<M> {
 
 /// The most writes for which a round reserves room in advance.
 const RESERVED_WRITES: usize = 256;
-/// With more groups awake, rounds belong on the shard's thread, where their messages and writes are batched.
+/// The work of more groups belongs on the shard's thread, where their messages and writes are batched.
 const BRIEF_GROUPS: usize = 16;
 /// Ticks between two checks for followers that hibernate although their leader's node is down.
 const RECHECK_TICKS: u64 = 50;

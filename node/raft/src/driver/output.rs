@@ -35,6 +35,20 @@ pub struct Output {
     pub events: Vec<Event>,
     /// Groups whose [`status`](super::Driver::status) may have changed.
     pub touched: Vec<GroupId>,
+    /// The most pressing requests that a leader has appended in this poll.
+    pub proposed: Proposed,
+}
+
+/// How pressing the appended requests were.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Proposed {
+    /// There were none.
+    #[default]
+    Nothing,
+    /// All were [deferrable](crate::machine::StateMachine::is_deferrable).
+    Deferrable,
+    /// Some could not wait.
+    Urgent,
 }
 
 impl Output {
@@ -45,6 +59,7 @@ impl Output {
         self.work.clear();
         self.events.clear();
         self.touched.clear();
+        self.proposed = Proposed::Nothing;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::config::DriverConfig;
@@ -11,6 +11,7 @@ use super::log::unsynced::Unsynced;
 use super::monitoring::counters::Counters;
 use super::output::{Event, Outgoing, Work};
 use super::replication::catch_up::CatchUpLimits;
+use super::requests::deferral::Deferral;
 use crate::disk::DiskHealth;
 use crate::log_store::{LogStore, Write};
 use crate::meter::Meter;
@@ -73,8 +74,7 @@ pub(crate) struct Shared {
     pub elections: usize,
     /// The node leaves leading to others while one of them can.
     pub abstains: bool,
-    /// Groups whose deferrable requests wait to be batched with later ones, and the time at which they stop waiting.
-    pub lingering: FxHashMap<GroupId, u64>,
+    pub deferral: Deferral,
     pub counters: Counters,
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Select, SelectTimeoutError, SendTimeoutError, Sender, TrySendError};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use warren_env::time::Instant;
 
@@ -213,12 +213,12 @@ impl<M: StateMachine> Mailbox<M> {
                 combiner.clear();
                 return;
             };
-            if !core.is_brief() {
-                break;
-            }
+            let Some(mails) = combiner.take_if(|mails| core.is_brief(mails)) else { break };
 
             core.begin();
-            combiner.deliver_all(core);
+            for mail in mails {
+                core.deliver(mail);
+            }
             core.work(false);
             // Wake the simulation's task, because this round may have queued work for the writer or the bulk worker.
             self.shared.wake_task();
@@ -233,11 +233,47 @@ impl<M: StateMachine> Mailbox<M> {
         self.wake_thread();
     }
 
+    /// Locks the shard for a brief round of another shard's thread. Never waits, so shards may borrow each other.
+    pub fn try_borrow(&self) -> Option<Borrowed<'_, M>> {
+        let locked = self.shared.combiner.as_ref()?.core.try_lock()?;
+        let release = Release { mailbox: self, needs_thread: false };
+        let borrowed = Borrowed { core: MutexGuard::try_map(locked, Option::as_mut).ok()?, release };
+        borrowed.core.is_brief(&[]).then_some(borrowed)
+    }
+
     fn wake_thread(&self) {
         // If the mailbox is full, the thread has a round ahead of it anyway and needs no wake-up.
         if !self.shared.is_woken.swap(true, Ordering::AcqRel) && self.post(|| self.mails.try_send(Mail::Wake)).is_err()
         {
             self.shared.is_woken.store(false, Ordering::Release);
+        }
+    }
+}
+
+/// A shard that another one has [locked](Mailbox::try_borrow).
+pub(super) struct Borrowed<'a, M: StateMachine> {
+    pub core: MappedMutexGuard<'a, Core<M>>,
+    /// Declared last, so that it is dropped after the lock.
+    release: Release<'a, M>,
+}
+
+impl<M: StateMachine> Drop for Borrowed<'_, M> {
+    fn drop(&mut self) {
+        self.release.needs_thread = self.core.needs_thread();
+    }
+}
+
+/// Leaves to a shard's thread what came up while the shard was borrowed.
+struct Release<'a, M: StateMachine> {
+    mailbox: &'a Mailbox<M>,
+    needs_thread: bool,
+}
+
+impl<M: StateMachine> Drop for Release<'_, M> {
+    fn drop(&mut self) {
+        fence(Ordering::SeqCst);
+        if self.needs_thread || self.mailbox.shared.combiner.as_ref().is_some_and(|combiner| !combiner.is_empty()) {
+            self.mailbox.wake_thread();
         }
     }
 }
@@ -331,6 +367,11 @@ impl<M: StateMachine> Combiner<M> {
 
     fn is_empty(&self) -> bool {
         self.pending.lock().is_empty()
+    }
+
+    fn take_if(&self, is_wanted: impl FnOnce(&[Mail<M>]) -> bool) -> Option<Vec<Mail<M>>> {
+        let mut pending = self.pending.lock();
+        is_wanted(&pending).then(|| std::mem::take(&mut *pending))
     }
 
     fn deliver_all(&self, core: &mut Core<M>) {

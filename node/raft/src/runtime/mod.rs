@@ -12,6 +12,7 @@ mod mailbox;
 mod outgoing;
 mod registry;
 mod shard;
+mod sharing;
 #[cfg(feature = "simulation")]
 mod simulation;
 mod start;
@@ -45,6 +46,7 @@ pub use bulk::perform;
 use mailbox::{MailSender, Waker};
 use registry::Registry;
 use shard::{Mail, PeerStatuses};
+use sharing::Sharing;
 pub use stats::{HostStats, RuntimeStats};
 use workers::Running;
 use writer::WriterStats;
@@ -168,6 +170,7 @@ struct Inner<M: StateMachine> {
     registry: Arc<Registry>,
     cache: Arc<EntryCache>,
     backlog: WriteBacklog,
+    sharing: Arc<Sharing>,
     unopened: Vec<Unopened>,
     stats: Arc<WriterStats>,
     disk: Arc<DiskHealth>,
@@ -281,8 +284,8 @@ impl<M: StateMachine> Host<M> {
         let shards = self.inner.mailboxes.len();
         let shard_for = |message: &RaftMessage| shard_of(GroupId(message.group), shards);
 
-        // A batch comes from one shard of the sender. If both nodes have the same number of shards, it is also for one
-        // shard here, and need not be split.
+        // Most batches come from one shard of the sender. If both nodes have the same number of shards, such a batch is
+        // also for one shard here, and need not be split.
         if let Some(shard) = batch.messages.first().map(shard_for)
             && batch.messages.iter().all(|message| shard_for(message) == shard)
         {
@@ -293,6 +296,7 @@ impl<M: StateMachine> Host<M> {
         for message in batch.messages {
             parts[shard_for(&message)].push(message);
         }
+        let _held = self.inner.sharing.hold_writer();
         for (mailbox, part) in self.inner.mailboxes.iter().zip(parts) {
             if !part.is_empty() {
                 all &= mailbox.try_send(mail(part)).is_ok();

@@ -2,7 +2,7 @@
 //! thread at a time runs a round: the shard's own, or the [sender of a mail](super::mailbox).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
@@ -15,14 +15,15 @@ use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer::{RaftMessage, RaftMessageKind};
 
 use super::clock;
-use super::mailbox::{Inbox, SharedCore};
+use super::mailbox::{Borrowed, Inbox, Mailbox, SharedCore};
 use super::outgoing::Batcher;
 use super::registry::Registry;
+use super::sharing::Sharing;
 use super::writer::{self, PendingWrite, WriterStats};
 use super::{HostHooks, PeerSink};
 use crate::driver::{
     AdoptError, ChangeError, Counters, Driver, DriverStats, Event, GroupSpec, MemberChange, MemberStatus, OpenError,
-    Output, Removal, Work, WorkDone,
+    Output, Proposed, Removal, Work, WorkDone,
 };
 use crate::machine::StateMachine;
 use crate::meter::{Charge, Meter};
@@ -71,6 +72,16 @@ impl<M: StateMachine> Mail<M> {
             _ => false,
         }
     }
+
+    /// The groups that a brief mail gives work.
+    fn groups(&self) -> impl Iterator<Item = GroupId> {
+        let (group, messages) = match self {
+            Mail::Request(group, _) | Mail::Read(group, _) => (Some(*group), &[][..]),
+            Mail::Messages(_, messages, _) => (None, &messages[..]),
+            _ => (None, &[][..]),
+        };
+        group.into_iter().chain(messages.iter().map(|message| GroupId(message.group)))
+    }
 }
 
 /// Whether a message can lead to reading the log from disk. A heartbeat with a context only confirms a read index.
@@ -102,6 +113,13 @@ pub(super) struct BulkJob {
     pub work: Work,
 }
 
+/// A shard as the others of its host see it.
+pub(super) struct Sibling<M: StateMachine> {
+    /// Whether it has requests that wait for the proposal of any shard.
+    pub awaits_proposal: Arc<AtomicBool>,
+    pub mailbox: Mailbox<M>,
+}
+
 /// A shard's state, behind a lock.
 pub(super) struct Core<M: StateMachine> {
     pub number: usize,
@@ -123,6 +141,11 @@ pub(super) struct Core<M: StateMachine> {
     pub is_writing: bool,
     /// How many shards of the host have a write that is not durable yet.
     pub writing_shards: Arc<AtomicUsize>,
+    pub sharing: Arc<Sharing>,
+    /// All shards of the host, by their numbers.
+    pub siblings: Arc<[Sibling<M>]>,
+    /// See [`Sibling::awaits_proposal`].
+    pub awaits_proposal: Arc<AtomicBool>,
     pub bulk: Sender<BulkJob>,
     pub peers: Arc<dyn PeerSink>,
     pub registry: Arc<Registry>,
@@ -212,14 +235,17 @@ impl<M: StateMachine> Core<M> {
         true
     }
 
-    /// Whether a round may run in place, since it will not take long.
-    pub fn is_brief(&self) -> bool {
-        self.writing_shards.load(Ordering::Relaxed) <= MAX_SHARDS_IN_PLACE && self.driver.is_brief()
+    /// Whether a round for `mails` may run in place, since it will not take long.
+    pub fn is_brief(&self, mails: &[Mail<M>]) -> bool {
+        self.writing_shards.load(Ordering::Relaxed) <= MAX_SHARDS_IN_PLACE
+            && self.driver.is_brief(mails.iter().flat_map(Mail::groups))
     }
 
     /// Begins a round: mails may be delivered.
     pub fn begin(&mut self) {
-        self.driver.set_clock(clock::local_ms());
+        let now_ms = clock::local_ms();
+        self.driver.set_clock(now_ms);
+        self.driver.set_sharing_wait(self.sharing.wait_ms(now_ms));
         // Read before the offset, so that a confirmation is never paired with the offset that it has replaced.
         self.driver.set_time_unconfirmed(clock::is_unconfirmed());
         self.driver.set_cluster_offset(clock::cluster_offset_ms());
@@ -227,7 +253,7 @@ impl<M: StateMachine> Core<M> {
 
     /// When the shard's thread has to wake by itself.
     fn wake_at(&self) -> Instant {
-        let deadline = self.driver.next_deadline_ms().into_iter().chain(self.driver.lingers_until_ms()).min();
+        let deadline = self.driver.next_deadline_ms().into_iter().chain(self.driver.defers_until_ms()).min();
         let wait_ms = deadline.map(|at| at.saturating_sub(clock::local_ms()));
         wait_ms.map_or(self.schedule.next_tick, |ms| {
             self.schedule.next_tick.min(Instant::now() + Duration::from_millis(ms))
@@ -398,16 +424,53 @@ impl<M: StateMachine> Core<M> {
 
     /// Lets groups work and hands out what comes of it. Returns whether there is more to do at once.
     fn poll(&mut self) -> bool {
-        let mut out = std::mem::take(&mut self.out);
-        let more = self.driver.poll(&mut out);
-        self.dispatch(&mut out);
-        self.out = out;
+        let more = self.driver.poll(&mut self.out);
+        if self.out.proposed == Proposed::Urgent {
+            self.sharing.note_urgent_proposal(clock::local_ms());
+        }
+
+        let siblings = (self.out.proposed != Proposed::Nothing).then(|| self.siblings.clone());
+        let mut borrowed = self.poll_siblings(siblings.as_deref().unwrap_or_default());
+        self.dispatch(&mut borrowed);
+        self.report();
+        borrowed.iter_mut().for_each(|shard| shard.core.report());
         more
     }
 
-    fn dispatch(&mut self, out: &mut Output) {
-        // Hand the write to the writer before sending the messages, so that the disk and the network work in parallel.
-        if let Some(batch) = out.write.take() {
+    /// Has the shards that await a proposal append their deferred requests. They stay locked until their output is
+    /// dispatched, or their next rounds could overtake it.
+    fn poll_siblings<'a>(&self, siblings: &'a [Sibling<M>]) -> Vec<Borrowed<'a, M>> {
+        let others = siblings.iter().enumerate().filter(|(number, _)| *number != self.number).map(|(_, shard)| shard);
+        let waiting = others.filter(|shard| shard.awaits_proposal.load(Ordering::Relaxed));
+        let mut borrowed: Vec<_> = waiting.filter_map(|shard| shard.mailbox.try_borrow()).collect();
+        for core in borrowed.iter_mut().map(|shard| &mut *shard.core) {
+            core.begin();
+            core.driver.share_proposal();
+            core.schedule.more = core.driver.poll(&mut core.out);
+        }
+        borrowed
+    }
+
+    /// Hands out the writes and the messages of this shard and of the `borrowed` ones together.
+    fn dispatch(&mut self, borrowed: &mut [Borrowed<'_, M>]) {
+        // Hand the writes to the writer before sending the messages, so that the disk and the network work in parallel.
+        let sharing = (!borrowed.is_empty()).then(|| self.sharing.clone());
+        let held = sharing.as_deref().map(Sharing::hold_writer);
+        self.submit_write();
+        for shard in borrowed.iter_mut() {
+            shard.core.submit_write();
+            self.out.messages.append(&mut shard.core.out.messages);
+        }
+        drop(held);
+
+        self.batcher.send(&mut self.out.messages, &*self.peers, |node| {
+            self.driver.peer_lost(node);
+            borrowed.iter_mut().for_each(|shard| shard.core.driver.peer_lost(node));
+        });
+    }
+
+    fn submit_write(&mut self) {
+        if let Some(batch) = self.out.write.take() {
             crate::failpoint!("raft.before_persist");
             self.last_write = batch.number;
             let charge = self.backlog.charge(batch.writes.iter().map(writer::size).sum());
@@ -416,8 +479,13 @@ impl<M: StateMachine> Core<M> {
             let _ = self.writer.send(PendingWrite { shard: self.number, batch, charge });
         }
         self.message_charges.clear();
-        self.batcher.send(&mut out.messages, &*self.peers, |node| self.driver.peer_lost(node));
+    }
 
+    /// Passes on the rest of a poll's output: bulk work, statuses and events.
+    fn report(&mut self) {
+        self.awaits_proposal.store(self.driver.awaits_any_proposal(), Ordering::Relaxed);
+
+        let out = &mut self.out;
         for work in out.work.drain(..) {
             if let Err(refused) = self.bulk.try_send(BulkJob { shard: self.number, work }) {
                 let work = refused.into_inner().work;

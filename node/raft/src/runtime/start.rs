@@ -1,7 +1,7 @@
 //! Starts a host: recovers its groups, and connects the shards, the writer and the bulk worker.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,7 +12,8 @@ use super::bulk::BulkWorker;
 use super::mailbox::{self, Inbox, Mailbox, SharedCore, Waker};
 use super::outgoing::Batcher;
 use super::registry::Registry;
-use super::shard::{Core, PeerStatuses, Replies, Schedule};
+use super::shard::{Core, PeerStatuses, Replies, Schedule, Sibling};
+use super::sharing::Sharing;
 use super::workers::Workers;
 use super::writer::{self, ShardNotifier, Writer, WriterStats};
 use super::{Fatal, Host, HostConfig, HostHooks, Inner, PeerSink, StartError, Unopened, clock};
@@ -45,6 +46,7 @@ impl<M: StateMachine> Host<M> {
         let registry = Arc::new(Registry::new());
         let stats = Arc::new(WriterStats::default());
         let writing_shards = Arc::new(AtomicUsize::new(0));
+        let sharing = Arc::new(Sharing::default());
         let (write_to, to_write) = writer::channel();
         let (bulk_to, to_bulk) = crossbeam_channel::bounded(BULK_QUEUE);
 
@@ -62,6 +64,7 @@ impl<M: StateMachine> Host<M> {
 
             let persisted = Arc::new(AtomicU64::new(0));
             let peer_statuses = Arc::new(PeerStatuses::default());
+            let awaits_proposal = Arc::new(AtomicBool::new(false));
             let core = Core {
                 number,
                 driver,
@@ -75,6 +78,9 @@ impl<M: StateMachine> Host<M> {
                 last_write: 0,
                 is_writing: false,
                 writing_shards: writing_shards.clone(),
+                sharing: sharing.clone(),
+                siblings: Arc::default(),
+                awaits_proposal: awaits_proposal.clone(),
                 bulk: bulk_to.clone(),
                 peers: peers.clone(),
                 registry: registry.clone(),
@@ -90,8 +96,14 @@ impl<M: StateMachine> Host<M> {
             let waker: Arc<dyn Waker> = Arc::new(mailbox.clone());
             start.peer_statuses.push((peer_statuses, waker.clone()));
             start.notified.push(ShardNotifier { persisted, waker });
+            start.siblings.push(Sibling { awaits_proposal, mailbox: mailbox.clone() });
             start.mailboxes.push(mailbox);
             start.shards.push((inbox, core));
+        }
+
+        let siblings: Arc<[Sibling<M>]> = start.siblings.into();
+        for (_, core) in &start.shards {
+            core.lock().iter_mut().for_each(|core| core.siblings = siblings.clone());
         }
 
         // The writer and the bulk worker end when their last sender is gone, so only the shards may keep one.
@@ -102,7 +114,14 @@ impl<M: StateMachine> Host<M> {
         let fatal: Fatal = Arc::new(move |error| (hooks.on_fatal)(error));
         let workers = Workers {
             shards: start.shards,
-            writer: Writer::new(store.clone(), start.notified, stats.clone(), config.disk.clone(), fatal.clone()),
+            writer: Writer::new(
+                store.clone(),
+                start.notified,
+                stats.clone(),
+                sharing.clone(),
+                config.disk.clone(),
+                fatal.clone(),
+            ),
             to_write,
             bulk: BulkWorker::new(store, to_bulk, start.mailboxes, fatal),
         };
@@ -116,6 +135,7 @@ impl<M: StateMachine> Host<M> {
             registry,
             cache,
             backlog,
+            sharing,
             unopened,
             stats,
             disk: config.disk,
@@ -169,12 +189,19 @@ fn recover<M: StateMachine>(
 struct Starting<M: StateMachine> {
     shards: Vec<(Inbox<M>, SharedCore<M>)>,
     mailboxes: Vec<Mailbox<M>>,
+    siblings: Vec<Sibling<M>>,
     notified: Vec<ShardNotifier>,
     peer_statuses: Vec<(Arc<PeerStatuses>, Arc<dyn Waker>)>,
 }
 
 impl<M: StateMachine> Default for Starting<M> {
     fn default() -> Self {
-        Starting { shards: Vec::new(), mailboxes: Vec::new(), notified: Vec::new(), peer_statuses: Vec::new() }
+        Starting {
+            shards: Vec::new(),
+            mailboxes: Vec::new(),
+            siblings: Vec::new(),
+            notified: Vec::new(),
+            peer_statuses: Vec::new(),
+        }
     }
 }

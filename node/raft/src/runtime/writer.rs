@@ -9,6 +9,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use warren_env::time::Instant;
 
 use super::mailbox::Waker;
+use super::sharing::Sharing;
 use super::watch::Progress;
 use super::{Fatal, clock};
 use crate::disk::DiskHealth;
@@ -74,6 +75,7 @@ pub(super) struct Writer {
     store: Arc<dyn LogStore>,
     shards: Vec<ShardNotifier>,
     stats: Arc<WriterStats>,
+    sharing: Arc<Sharing>,
     pub disk: Arc<DiskHealth>,
     pub progress: Arc<Progress>,
     pub fatal: Fatal,
@@ -90,6 +92,7 @@ impl Writer {
         store: Arc<dyn LogStore>,
         shards: Vec<ShardNotifier>,
         stats: Arc<WriterStats>,
+        sharing: Arc<Sharing>,
         disk: Arc<DiskHealth>,
         fatal: Fatal,
     ) -> Self {
@@ -98,6 +101,7 @@ impl Writer {
             newest: vec![None; shards.len()],
             shards,
             stats,
+            sharing,
             disk,
             progress: Arc::default(),
             fatal,
@@ -110,6 +114,7 @@ impl Writer {
     /// Runs the writer's thread, until every sender is gone.
     pub fn run(mut self, mut queue: UnboundedReceiver<PendingWrite>) {
         while let Some(first) = queue.blocking_recv() {
+            self.sharing.await_writers_turn();
             self.step(first, &mut queue);
         }
     }

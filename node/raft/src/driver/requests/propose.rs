@@ -7,7 +7,7 @@ use warren_proto::batch::{BatchBuilder, MAX_COMMANDS};
 use warren_proto::ids::{MachineVersion, NodeId};
 
 use crate::driver::monitoring::commit_latency::CommitLatency;
-use crate::driver::output::StopReason;
+use crate::driver::output::{Proposed, StopReason};
 use crate::driver::replica::Replica;
 use crate::driver::replication::commit_notice;
 use crate::driver::shared::Shared;
@@ -134,9 +134,15 @@ impl<M: StateMachine> Proposals<M> {
         if self.queue.is_empty() || replica.role != Role::Leader || replica.raw.raft.lead_transferee.is_some() {
             return;
         }
-        if !self.may_append(replica) || self.waits_for_more(replica, shared) {
+        let is_deferrable = self.is_deferrable(replica);
+        if !self.may_append(replica) || (is_deferrable && self.waits_for_more(replica, shared)) {
             return;
         }
+        if self.has_room(shared) {
+            let proposed = if is_deferrable { Proposed::Deferrable } else { Proposed::Urgent };
+            shared.deferral.proposed = shared.deferral.proposed.max(proposed);
+        }
+
         let cx = replica.cx(shared);
         while !self.queue.is_empty() && self.has_room(shared) {
             while !self.batch_is_full() && self.builder.bytes_len() < shared.config.max_entry_bytes {
@@ -151,7 +157,7 @@ impl<M: StateMachine> Proposals<M> {
             self.propose_batch(replica, shared);
         }
         if self.deferred_since_ms.take().is_some() {
-            shared.lingering.remove(&replica.id);
+            shared.deferral.until_ms.remove(&replica.id);
         }
         if self.queue.is_empty() && self.queue.capacity() > 4096 {
             self.queue.shrink_to(64);
@@ -163,16 +169,18 @@ impl<M: StateMachine> Proposals<M> {
         self.appended_version >= replica.state.machine.oldest_served()
     }
 
-    /// Whether the queued requests should wait, to share an entry with those that follow.
-    fn waits_for_more(&mut self, replica: &Replica<M>, shared: &mut Shared) -> bool {
-        if !self.has_little_queued() || !self.queue.iter().all(|request| replica.state.machine.is_deferrable(request)) {
-            return false;
-        }
+    /// Whether all queued requests may [wait](super::deferral). Each run asks anew, since another request or a commit
+    /// can make them urgent.
+    fn is_deferrable(&self, replica: &Replica<M>) -> bool {
+        self.has_little_queued() && self.queue.iter().all(|request| replica.state.machine.is_deferrable(request))
+    }
 
+    /// Whether deferrable requests go on waiting.
+    fn waits_for_more(&mut self, replica: &Replica<M>, shared: &mut Shared) -> bool {
         let until_ms = self.linger_ms(shared) + *self.deferred_since_ms.get_or_insert(shared.now_ms);
-        let lingers = shared.now_ms < until_ms;
+        let lingers = shared.now_ms < until_ms && !shared.deferral.is_releasing;
         if lingers {
-            shared.lingering.insert(replica.id, until_ms);
+            shared.deferral.until_ms.insert(replica.id, until_ms);
         }
         lingers
     }
@@ -181,10 +189,9 @@ impl<M: StateMachine> Proposals<M> {
     /// longer wait pays. It follows the commit latency, which is about the time until a client's next request.
     fn linger_ms(&self, shared: &Shared) -> u64 {
         let least = shared.config.linger_ms;
-        if shared.busy_groups < MANY_GROUPS {
-            return least;
-        }
-        (2 * self.commit_latency.millis(shared.now_ms)).clamp(least, MAX_LINGER_FACTOR * least)
+        let for_entry =
+            if shared.busy_groups < MANY_GROUPS { 0 } else { 2 * self.commit_latency.millis(shared.now_ms) };
+        for_entry.max(shared.deferral.sharing_wait_ms).clamp(least, MAX_LINGER_FACTOR * least)
     }
 
     /// Whether the requests that wait are few and small.

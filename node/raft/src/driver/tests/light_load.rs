@@ -1,6 +1,13 @@
 //! What the driver saves when requests come one by one.
 
+use std::sync::Arc;
+
+use warren_proto::ids::GroupId;
+
+use super::machine::TestMachine;
 use super::*;
+use crate::driver::mem_store::MemStore;
+use crate::driver::{Driver, EntryCache, GroupSpec, Output};
 
 fn settled() -> (Cluster, usize) {
     let mut c = Cluster::new(3, 3, 1, plain);
@@ -58,4 +65,41 @@ fn deferrable_requests_wait_for_another_or_for_the_deadline() {
     assert_eq!(entries_after(&[Ask::PushSmall(2)], 200), 1);
     assert_eq!(entries_after(&[Ask::PushDeferrable(3)], 700), 1);
     assert_eq!(entries_after(&[], 500), 2);
+}
+
+#[test]
+fn rounds_among_many_awake_groups_are_brief_unless_the_load_is_heavy() {
+    let store = Arc::new(MemStore::new());
+    let cache = Arc::new(EntryCache::new(store.clone(), 1 << 20, 1));
+    let mut driver = Driver::new(DriverConfig::new(NodeId(1), 1), store, cache);
+    let groups = || (1..=50).map(GroupId);
+    for group in groups() {
+        let members = (1..=3).map(|n| Member { uid: MemberUid(n), node: NodeId(n), role: MemberRole::Voter }).collect();
+        let (version, init, machine) = (MachineVersion(1), bytes::Bytes::new(), TestMachine::new(2));
+        let spec = GroupSpec { group, me: MemberUid(1), members, version, init, machine, campaign: false };
+        driver.create_group(spec).unwrap();
+    }
+    let settle = |driver: &mut Driver<TestMachine>| {
+        let mut out = Output::default();
+        while driver.has_work() {
+            driver.poll(&mut out);
+            out.write.iter().for_each(|write| driver.persisted(write.number));
+        }
+    };
+
+    settle(&mut driver);
+    assert!(driver.is_brief(groups().take(3)));
+    assert!(!driver.is_brief(groups()), "one round has work for too many groups");
+
+    for group in groups().cycle().take(1000) {
+        driver.requests(group, []);
+        settle(&mut driver);
+    }
+    assert!(!driver.is_brief(groups().take(3)));
+
+    for now_ms in [100, 200] {
+        driver.tick(now_ms);
+        settle(&mut driver);
+    }
+    assert!(driver.is_brief(groups().take(3)));
 }
