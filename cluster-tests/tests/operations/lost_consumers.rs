@@ -2,12 +2,13 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
 
 use lapin::options::{BasicConsumeOptions, QueueDeclareOptions};
 use lapin::types::FieldTable;
 use lapin::{Connection, ConnectionProperties, Consumer};
 use serde_json::{Value, json};
-use warren_cluster_tests::{Node, Setup, amqp, runtime};
+use warren_cluster_tests::{Node, Setup, amqp, runtime, wait_for};
 
 /// A consumer that ends with its connection, and does not reconnect. The queue `private` is declared as exclusive.
 async fn subscribe(node: &Node, queue: &str, client: &str) -> (Connection, Consumer) {
@@ -83,4 +84,23 @@ fn the_wait_ends_once_each_queue_has_a_consumer_or_is_deleted() {
     node.ctl_ok(&["delete_queue", "obsolete"]);
     assert!(lines.any(|line| line == "All nodes have restarted."));
     assert!(command.wait().unwrap().success());
+}
+
+#[test]
+fn a_standby_does_not_wait_for_the_consumers_of_its_primary() {
+    // Both nodes have the same name, so the copied consumer looks like one that the restart has ended.
+    let primary = Setup::new().http().start(1);
+    let standby = Setup::new().start(1);
+    amqp::with_channel(&primary[0], async |channel| amqp::declare_quorum(&channel, "orders").await.unwrap());
+    let runtime = runtime();
+    let _consumer = runtime.block_on(subscribe(&primary[0], "orders", "billing-7"));
+
+    let node = &standby[0];
+    let url = format!("http://guest:guest@127.0.0.1:{}", primary.http_port(0));
+    let follow = node.command().args(["standby", "-n", node.name(), "follow", &url, "--vhost", "/"]).output().unwrap();
+    assert!(follow.status.success(), "{follow:?}");
+    wait_for("the copy of the consumer", Duration::from_secs(60), || node.ctl_rows(&["list_consumers"])?.pop());
+
+    let (status, document, errors) = restart(node, &["--accept-pause"]);
+    assert_eq!((status, &document["lost_consumers"]), (Some(0), &json!([])), "{errors}");
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use warren_broker::stats::Protocol;
-use warren_management::wire::Row;
+use warren_management::wire::{DOCUMENT, Row};
 use warren_management::{Code, Error, Pid, Result};
 
 use super::Call;
@@ -79,8 +79,7 @@ impl ConsumerWatch {
     pub async fn begin(call: &Call, node: &str) -> Result<Self> {
         let mut watch = ConsumerWatch::empty(node);
         let mut channels = None;
-        for row in list(call, "list_vhosts", "/", &["name"]).await?.rows {
-            let vhost = text(&row, "name");
+        for vhost in &served_vhosts(call).await? {
             let consumers = list(call, "list_consumers", vhost, &["user_provided_name", "peer_host"]).await?;
             if let Some(error) = consumers.refusal {
                 watch.gaps.push(format!("some consumers in vhost '{vhost}' are not watched: {}", error.message));
@@ -184,6 +183,17 @@ async fn list(call: &Call, command: &str, vhost: &str, columns: &[&str]) -> Resu
         Some(error) if error.code != Code::Timeout => Err(error.clone()),
         _ => Ok(reply),
     }
+}
+
+/// The virtual hosts that this cluster's clients can use. A warm standby's copies of queues list the consumers of its
+/// primary, which a restart of the standby does not touch.
+async fn served_vhosts(call: &Call) -> Result<Vec<String>> {
+    let standby = list(call, "standby_status", "/", &[]).await?.value;
+    let followed = standby[DOCUMENT]["vhosts"].as_array().into_iter().flatten();
+    let followed: BTreeSet<&str> = followed.filter_map(Value::as_str).collect();
+
+    let all = list(call, "list_vhosts", "/", &["name"]).await?.rows;
+    Ok(all.iter().map(|row| text(row, "name")).filter(|name| !followed.contains(name)).map(str::to_owned).collect())
 }
 
 /// The client of each channel, by the channel's pid.
