@@ -191,6 +191,19 @@ fn handled_deaths(message: &Message) -> usize {
     count.and_then(|count| count.as_int()?.try_into().ok()).unwrap_or(0)
 }
 
+/// Whether a redrive has undone the message's last death. A move marks its deaths as handled too, but only a redrive
+/// gives it back the exchange and routing key that it died with.
+pub(crate) fn is_redriven(message: &Message) -> bool {
+    let deaths = message.header(DEATHS).and_then(|deaths| deaths.to_value().ok());
+    let deaths = deaths.as_ref().and_then(FieldValue::as_array).unwrap_or_default();
+    let Some(last) = deaths.first().and_then(FieldValue::as_table) else { return false };
+
+    let key = last.get("routing-keys").and_then(FieldValue::as_array).and_then(|keys| keys.first());
+    handled_deaths(message) >= deaths.len()
+        && last.get("exchange").and_then(FieldValue::as_str) == Some(message.exchange())
+        && matches!(key, Some(FieldValue::LongStr(key)) if key[..] == *message.routing_key())
+}
+
 /// The queues that count towards a cycle: those of the deaths since the last rejection, except for the oldest `handled`
 /// deaths. `deaths` is ordered newest first.
 fn since_rejected(deaths: &[Death], handled: usize) -> Vec<Bytes> {

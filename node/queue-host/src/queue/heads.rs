@@ -12,6 +12,7 @@ use warren_proto::message::Message;
 use super::ages::AgeCache;
 use super::hosts::QueueHosts;
 use super::protocol::{Body, Delivery, load_bodies};
+use crate::dead_letter::deaths::is_redriven;
 
 /// Time after which a call reads no further message from disk. Later calls go on with the rest.
 pub(super) const READ_BUDGET: Duration = Duration::from_millis(250);
@@ -21,7 +22,7 @@ pub(super) const READ_BUDGET: Duration = Duration::from_millis(250);
 pub struct Head {
     /// Its `timestamp` property.
     pub timestamp: Option<u64>,
-    /// Whether it was dead-lettered.
+    /// Whether it was dead-lettered, and has not been redriven since.
     pub is_dead_letter: bool,
     /// Whether it has a time to live of its own.
     pub expires: bool,
@@ -78,7 +79,7 @@ fn head_of(body: &Body) -> Option<Head> {
     let Body::Here(container) = body else { return None };
     let message = Message::parse(container.clone()).ok()?;
     Some(Head {
-        is_dead_letter: message.is_dead_lettered(),
+        is_dead_letter: message.is_dead_lettered() && !is_redriven(&message),
         expires: message.expiration_ms().is_some(),
         timestamp: message.stamped_timestamp().or_else(|| message.into_amqp091().properties().timestamp()),
     })
