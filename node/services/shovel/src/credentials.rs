@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use warren_broker::uri_cipher::is_encrypted;
+use warren_client::Uri;
 
 /// Removes the credentials and the query from each URI in a value.
 pub fn hide_credentials(value: &mut Value) {
@@ -24,10 +25,17 @@ pub fn hide_credentials(value: &mut Value) {
 /// An import stores definitions that are not valid, and in text that is no URI any part may be the password.
 fn hide_unparsable(value: &mut Value) {
     match value {
-        Value::String(text) if text.contains('@') || text.contains("password=") => *text = "[hidden]".into(),
+        Value::String(text) if may_hold_password(text) => *text = "[hidden]".into(),
         Value::Array(items) => items.iter_mut().for_each(hide_unparsable),
         _ => {}
     }
+}
+
+fn may_hold_password(text: &str) -> bool {
+    // Without its `@`, a password stands where the port should be.
+    let address = text.split_once("://").map_or(text, |(_, address)| address);
+    let has_invalid_port = address.contains(':') && Uri::parse_lazy(&format!("amqp://{address}")).is_err();
+    has_invalid_port || text.contains('@') || text.contains("password=")
 }
 
 #[cfg(test)]
@@ -41,5 +49,12 @@ mod tests {
         let mut value = json!({"src-uri": ["amqp:/u:p@h", "ampq://u:p@h"], "uri": "u:p@h", "src-queue": "a@b"});
         hide_credentials(&mut value);
         assert_eq!(value, json!({"src-uri": ["[hidden]", "ampq://h"], "uri": "[hidden]", "src-queue": "a@b"}));
+    }
+
+    #[test]
+    fn a_password_in_the_place_of_the_port_is_hidden() {
+        let mut value = json!({"uri": ["amqp://u:p", "amqp://u:p/h", "amqp://h:5672/v"]});
+        hide_credentials(&mut value);
+        assert_eq!(value, json!({"uri": ["[hidden]", "[hidden]", "amqp://h:5672/v"]}));
     }
 }
