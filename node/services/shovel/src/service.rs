@@ -206,6 +206,15 @@ impl Service {
         }
     }
 
+    /// The definition of a job that is a shovel, if it is valid.
+    pub(crate) fn shovel_of(&self, job: &Job) -> Option<Shovel> {
+        match job.key.kind {
+            Kind::Static => self.settings.statics.get(&job.key.name)?.parse().ok(),
+            Kind::Dynamic => Shovel::parse(&job.definition).ok(),
+            Kind::Exchange | Kind::Queue => None,
+        }
+    }
+
     /// A static shovel belongs to no virtual host, so it waits only if the whole cluster is a standby.
     fn is_on_standby(&self, job: &Job) -> bool {
         let metadata = self.broker.metadata();

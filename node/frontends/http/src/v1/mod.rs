@@ -7,6 +7,7 @@ mod cluster;
 mod connections;
 mod consumers;
 mod definitions;
+mod dependents;
 mod exchanges;
 mod feature_flags;
 mod flows;
@@ -60,6 +61,7 @@ pub fn routes() -> Vec<Route> {
         queues::routes(),
         queue_actions::routes(),
         queue_arguments::routes(),
+        dependents::routes(),
         replicas::routes(),
         relocation::routes(),
         streams::routes(),
