@@ -1,5 +1,5 @@
 'use strict';
-// Drives the web UI in headless Chromium. Each suite needs three new nodes.
+// Drives the web UI in headless Chromium. Each suite needs a new cluster, of three nodes unless it says otherwise.
 
 const { run } = require('./scenario');
 const { Ui } = require('./web_ui/driver');
@@ -21,6 +21,14 @@ const SUITES = {
     ...require('./web_ui/inspection'),
     ...require('./web_ui/atomic'),
   },
+  // One node, with a backup schedule and a standby.
+  'in-a-hurry': {
+    ...require('./web_ui/schedule'),
+    ...require('./web_ui/confirmations'),
+    ...require('./web_ui/exactness'),
+    ...require('./web_ui/ids'),
+    ...require('./web_ui/standby'),
+  },
   resizing: require('./web_ui/resizing'),
 };
 
@@ -29,6 +37,8 @@ const OPTIONS = {
   url: { type: 'string' },
   'third-pid': { type: 'string' },
   'mqtt-port': { type: 'string' },
+  'backup-destination': { type: 'string' },
+  'standby-url': { type: 'string' },
 };
 
 run(

@@ -67,6 +67,31 @@ fn be_on_call() {
 }
 
 #[test]
+fn an_operator_in_a_hurry_is_told_what_each_action_will_do() {
+    if can_isolate() { isolated(hurry) } else { hurry() }
+}
+
+fn hurry() {
+    let backups = tempfile::tempdir().unwrap();
+    let destination = backups.path().display();
+    let primary =
+        Setup::new().named("primary").http().shovels().line(&format!("backup.destination = {destination}")).start(1);
+    let standby = Setup::new().http().start(1);
+    let upstream = format!("http://guest:guest@127.0.0.1:{}", primary.http_port(0));
+    let follow = standby[0].command().args(["standby", "-n", standby[0].name(), "follow", &upstream]).output().unwrap();
+    assert!(follow.status.success(), "{follow:?}");
+
+    Program::node("web_ui.js")
+        .arg("--suite", "in-a-hurry")
+        .arg("--ports", primary.ports())
+        .arg("--url", format!("http://127.0.0.1:{}/", primary.http_port(0)))
+        .arg("--standby-url", format!("http://127.0.0.1:{}/", standby.http_port(0)))
+        .arg("--backup-destination", destination)
+        .arg("--limit", 500)
+        .pass();
+}
+
+#[test]
 fn an_operator_rebalances_and_shrinks_a_cluster_from_the_browser() {
     if can_isolate() { isolated(resize) } else { resize() }
 }

@@ -113,7 +113,7 @@ class Ui {
 
   /** Submits the open form and waits for `result`, or else for it to close. @param {string} [result] */
   async submit(result) {
-    await this.dialog.locator('button.primary').press('Enter');
+    await this.dialog.locator('button.primary:enabled').press('Enter');
     await (result ? this.sees(result, this.dialog) : this.dialog.waitFor({ state: 'detached' }));
   }
 

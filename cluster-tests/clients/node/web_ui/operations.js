@@ -5,7 +5,10 @@ const assert = require('node:assert/strict');
 const amqp = require('amqplib');
 const { buffer } = require('node:stream/consumers');
 const { VHOST, QUEUE } = require('./driver');
+const { fill, take } = require('./queues');
 
+/** At one a second, their redrive outlasts the suite's time limit. */
+const LETTERS = 600;
 const NO_DIALOG = { 'x-requested-with': 'test' };
 
 /** @type {import('./driver').Cases} */
@@ -96,6 +99,19 @@ module.exports = {
     await ui.sees('running');
   },
 
+  async 'a slow redrive runs on the node that is about to die'(ui) {
+    const third = await ui.connect(2);
+    await third.assertQueue('letters', { arguments: { 'x-queue-type': 'quorum' } });
+    await third.assertQueue('failing', { deadLetterExchange: '', deadLetterRoutingKey: 'letters' });
+    await fill(third, 'failing', Array(LETTERS).fill('x'));
+    third.nack((await take(third, 'failing', LETTERS)).at(-1), true, false);
+    await ui.open('queues', '/', 'letters');
+    await ui.seesStat('Ready', LETTERS);
+    await new Promise((resolve) => third.connection.close(resolve));
+    await ui.act('Redrive', { 'Per second': '1' });
+    await ui.sees(/running\s+\d+\s+redriven/, ui.card('Jobs'));
+  },
+
   async 'after a node dies, the others are not safe to stop'(ui) {
     const third = await ui.connect(2);
     await third.assertQueue('stranded');
@@ -114,6 +130,7 @@ module.exports = {
     await ui.sees('2 of 3 up', ui.row('taken-over'));
     await ui.open('history');
     await ui.sees('node.failover');
+    await ui.sees(`The entries of ${(await ui.api('GET', ['nodes'])).find(({ running }) => !running).name} are missing`);
     await ui.open('');
     await ui.sees(/stranded\s*unavailable\s*Its node is down/, ui.card('Needs attention'));
     await ui.card('Queued messages').getByLabel('Chart range').selectOption('600');
@@ -124,6 +141,19 @@ module.exports = {
       await ui.sees(/warren /, ui.card('Cluster health').locator('code'));
     }
     await ui.fitsPhone();
+  },
+
+  async 'a redrive whose node was lost is shown as failed'(ui) {
+    await ui.open('queues', '/', 'letters');
+    await ui.sees(/failed\s+\d+\s+redriven/, ui.card('Jobs'));
+    await ui.sees('Its node no longer reports it', ui.card('Jobs'));
+  },
+
+  async 'the deletion of a queue whose node is dead does not call it empty'(ui) {
+    await ui.open('queues', '/', 'stranded');
+    await ui.openMenu();
+    await ui.click('Delete');
+    await ui.sees('may have any number of messages', ui.dialog);
   },
 
   async 'publishes for the queue of a dead node show as dropped'(ui) {

@@ -92,9 +92,7 @@ module.exports = {
     await ui.dialog.getByLabel('dry run').check();
     await ui.submit('Nothing was changed');
     await ui.dialog.getByLabel('dry run').uncheck();
-    await ui.dialog.getByLabel('Force').check();
     await ui.submit('still succeed');
-    assert.equal(await ui.dialog.getByLabel('Force').isChecked(), false);
     await ui.click('Close', ui.dialog);
     await ui.act('Forget');
     const changed = await ui.api('GET', queue);
@@ -173,7 +171,7 @@ module.exports = {
     await ui.open('policies');
     await ui.click('Delete', ui.main.getByRole('row', { name: /roomy/ }));
     await ui.sees(/3 messages would be removed[^]*spare.b[^]*spare.a/, ui.dialog.getByRole('region', { name: 'Changes' }));
-    await ui.submit('spare.b: Would drop 2');
+    await ui.sees('spare.b: Would drop 2', ui.dialog);
     assert.equal((await channel.checkQueue('spare.b')).messageCount, 3);
     await ui.submit();
     await ui.api('DELETE', ['policies', '/', 'tight']);
@@ -191,7 +189,7 @@ module.exports = {
     await ui.dialog.getByLabel('File').setInputFiles({ name: 'few.json', mimeType: 'application/json', buffer });
     await ui.submit('Would drop 2 of its messages');
     assert.equal((await channel.checkQueue('plenty')).messageCount, 3);
-    await ui.submit();
+    await ui.submit('Dropped 2 of its messages');
     await ui.api('DELETE', ['policies', '/', 'few']);
     await channel.deleteQueue('plenty');
   },

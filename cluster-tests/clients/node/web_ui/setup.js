@@ -28,6 +28,9 @@ module.exports = {
     await ui.open('feature-flags');
     await ui.sees('Some stable flags are disabled');
     const flag = ui.row('track_qq_members_uids');
+    await ui.click('Enable all stable');
+    await ui.sees(/This enables .*track_qq_members_uids/, ui.dialog);
+    await ui.click('Cancel', ui.dialog);
     await ui.act('Enable', {}, flag);
     await ui.sees(/^enabled$/, flag);
   },

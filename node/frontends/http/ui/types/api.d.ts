@@ -264,12 +264,20 @@ declare namespace Api {
   }
 
   interface Finding extends Named {
-    kind: "queue" | "exchange" | "vhost";
+    kind: "queue" | "exchange" | "vhost" | "shovel" | "link";
     problem: string;
     reason: string;
     client?: Client;
     /** Newest first. */
     routing_keys?: string[];
+  }
+
+  interface Dependent {
+    kind: "shovel" | "queue" | "exchange";
+    vhost: string | null;
+    /** Null for a shovel that the user may not see. */
+    name: string | null;
+    uses_as: "source" | "destination" | "dead_letter_route" | "alternate_exchange";
   }
 
   interface MessageGroup {
@@ -385,11 +393,14 @@ declare namespace Api {
     reason: string | null;
     origin: string | null;
     headers: Record<string, string> | null;
+    message_id?: string | null;
+    correlation_id?: string | null;
     dry_run: boolean;
     blocked: boolean;
     total: number;
     scanned: number;
     processed: number;
+    possible_duplicates: number;
     skip_reasons: Record<string, number>;
     error: string | null;
   }
@@ -510,6 +521,21 @@ declare namespace Api {
     endangered_total: number;
   }
 
+  interface ImportPlan {
+    queues: (QueueChange & Named)[];
+    dropped_total: number;
+    endangered_total: number;
+    skipped: string[];
+    needs_force: boolean;
+    refusal: string | null;
+  }
+
+  interface ArgumentsOutcome {
+    summary: string[];
+    needs_force: boolean;
+    impact: { dropped: number | null; endangered: number };
+  }
+
   interface ClientNames {
     user_provided_name?: string;
     client_id?: string;
@@ -529,18 +555,24 @@ declare namespace Api {
     destination: string;
     destination_type: "queue" | "exchange";
     routing_key: string;
+    arguments: Table;
     properties_key: string;
   }
 
   interface Message {
     exchange: string;
     routing_key: string;
-    redelivered: boolean;
+    redelivered?: boolean;
     properties: Table & { headers?: Table };
     deaths_from_publisher?: boolean;
     payload: string;
     payload_bytes: number;
     payload_encoding: "string" | "base64";
+  }
+
+  /** A line of an export. The entries of a stream have no state. */
+  interface ExportedMessage extends Omit<Message, "payload_bytes"> {
+    state?: "ready" | "unacknowledged" | "delayed" | "dead" | "unknown";
   }
 
   interface Connection extends Named, Client {
@@ -678,6 +710,7 @@ declare namespace Api {
 
   interface Shovel extends Named, Table {
     type: string;
+    node: string | null;
     state: string;
     reason?: string;
   }
@@ -685,6 +718,7 @@ declare namespace Api {
   interface FederationLink {
     vhost: string;
     id: string;
+    upstream: string;
     node: string;
     status: string;
     exchange?: string;

@@ -6,6 +6,17 @@ type Page = (...segments: string[]) => Promise<View>;
 
 type Role = "management" | "policymaker" | "monitoring" | "administrator";
 
+/** What an action would do if it were taken now. */
+interface Effect {
+  view: View;
+  /** How much it would lose, usually in messages. */
+  loss?: number;
+  /** Keys for the dangers in `view` that have no size, such as a shovel that would break. */
+  risks?: string[];
+  /** The query that makes the node accept the loss. */
+  consent?: string;
+}
+
 interface Column<Row> {
   title: string;
   /** The dotted path of the field to sort by, and to show if there is no `cell`. */

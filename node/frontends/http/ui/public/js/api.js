@@ -2,6 +2,7 @@
 
 import { bearerToken, isRenewalDue, renew } from "./credentials.js";
 import { textOrJson } from "./format.js";
+import { parseJson } from "./json.js";
 import { selectedVhost } from "./state.js";
 
 const READ_TIMEOUT_MS = 30_000;
@@ -117,7 +118,7 @@ export const get = async (resource, query = {}) => {
   const response = await request(search ? `${resource}?${search}` : resource, {
     signal: AbortSignal.timeout(READ_TIMEOUT_MS),
   });
-  return response.json();
+  return parseJson(await response.text());
 };
 
 /** @type {Map<string, {expires: number, reply: any}>} */
@@ -153,7 +154,7 @@ const writer = (method) => async (resource, body) => {
     body: JSON.stringify(body),
   });
   const text = await response.text();
-  return text ? JSON.parse(text) : undefined;
+  return text ? parseJson(text) : undefined;
 };
 
 export const put = writer("PUT");
@@ -161,15 +162,23 @@ export const post = writer("POST");
 export const patch = writer("PATCH");
 export const remove = writer("DELETE");
 
-/** Saves a reply as a file, once all of it has arrived. @type {(resource: string, fileName: string) => Promise<void>} */
-export const download = async (resource, fileName) => {
-  const href = URL.createObjectURL(await (await request(resource)).blob());
+/** @type {(content: Blob, fileName: string) => void} */
+export const saveFile = (content, fileName) => {
+  const href = URL.createObjectURL(content);
   Object.assign(document.createElement("a"), { href, download: fileName }).click();
   URL.revokeObjectURL(href);
 };
 
-/** A PUT that refuses to overwrite. @type {(resource: string, body: object) => Promise<void>} */
+/** Saves a reply as a file, once all of it has arrived. @type {(resource: string, fileName: string) => Promise<void>} */
+export const download = async (resource, fileName) => saveFile(await (await request(resource)).blob(), fileName);
+
+/** @param {string} resource */
+export async function requireAbsent(resource) {
+  if (await find(resource)) throw new Error("This name is taken. Nothing was changed.");
+}
+
+/** A PUT that refuses an object that exists. @type {(resource: string, body: object) => Promise<void>} */
 export const create = async (resource, body) => {
-  if (await find(resource)) throw new Error("This name is taken.");
+  await requireAbsent(resource);
   await put(resource, body);
 };

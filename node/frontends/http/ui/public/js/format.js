@@ -1,14 +1,23 @@
 // Numbers and times as text. An unknown value is a dash, never a zero.
 
+import { LargeInteger } from "./json.js";
+
 export const UNKNOWN = "–";
 
 const decimal = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
 /** @type {(format: (value: number) => string) => (value: unknown) => string} */
-const ifKnown = (format) => (value) => (typeof value === "number" ? format(value) : UNKNOWN);
+const ifKnown = (format) => (value) =>
+  typeof value === "number" || value instanceof LargeInteger ? format(Number(value)) : UNKNOWN;
 
-export const count = ifKnown(decimal.format);
+/** @param {unknown} value */
+export const count = (value) =>
+  value instanceof LargeInteger ? decimal.format(BigInt(String(value))) : ifKnown(decimal.format)(value);
+
+/** @type {(number: number, noun: string) => string} */
+export const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+
 export const compact = ifKnown(
   new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 }).format,
 );
@@ -53,14 +62,18 @@ export const words = (identifier) => identifier.replaceAll("_", " ");
 /** @param {unknown} error */
 export const errorText = (error) => (error instanceof Error ? error.message : String(error));
 
-/** URIs without their credentials and query, which may hold a key's password. @param {unknown} uris */
-export const redactUris = (uris) =>
-  [uris ?? []]
-    .flat()
-    .map(
-      (uri) =>
-        String(uri)
-          .replace(/\/\/.*@/, "//")
-          .split("?")[0],
-    )
-    .join(", ");
+/** A scheme, credentials, a host, a port, a virtual host and a query, of which only the scheme is required. */
+const WELL_FORMED_URI =
+  /^(?<scheme>\w+:\/\/)([^?]*@)?(?<address>(\[[\da-f:.]+\]|[^:/?@=\s]*)(:\d*)?(\/[^:?@=]*)?)(\?[^@]*)?$/i;
+
+/**
+ * A URI without its credentials and query, which may hold a key's password. In any other text, any part may be the password.
+ * @param {unknown} uri
+ */
+export function redactUri(uri) {
+  const parts = WELL_FORMED_URI.exec(String(uri))?.groups;
+  return parts ? parts.scheme + parts.address : "[hidden]";
+}
+
+/** @param {unknown} uris */
+export const redactUris = (uris) => [uris ?? []].flat().map(redactUri).join(", ");

@@ -5,7 +5,7 @@ import { CLIENT_NAME_FIELDS, clientName } from "./components/clients.js";
 import { createDialog } from "./components/dialog.js";
 import { empty, note, notice, when } from "./components/display.js";
 import { valueOf } from "./components/fields.js";
-import { errorText } from "./format.js";
+import { count, errorText } from "./format.js";
 import { allowedSections } from "./routes.js";
 import { href } from "./state.js";
 import { html, render } from "./vendor.js";
@@ -30,29 +30,47 @@ const findPages = (text) =>
     .filter(({ title }) => title.toLowerCase().includes(text.toLowerCase()))
     .map(({ title, path }) => ({ name: title, kind: "Page", target: href(path) }));
 
-/** @type {(collection: string, text: string) => Promise<Match[]>} */
-const findObjects = async (collection, text) => {
+/** @type {(collection: string, filter: Api.Query) => Promise<Api.Page<Match>>} */
+const listMatches = async (collection, filter) => {
   /** @type {Api.Page<Api.Named & Partial<Api.Client>>} */
-  const { items } = await get(collection, {
+  const { items, filtered_count } = await get(collection, {
+    ...filter,
     page: 1,
     page_size: MATCHES_PER_KIND,
-    name: text,
     columns: ["name", "vhost", "user", ...CLIENT_NAME_FIELDS].join(),
     match_client: true,
     disable_stats: true,
   });
-  if (collection === "connections") {
-    return items.map((client) => ({
-      name: clientName(client) || client.name,
-      kind: `Connection of ${client.user} in ${client.vhost}`,
-      target: href(collection, client.name),
-    }));
-  }
-  return items.map(({ name, vhost }) => ({
-    name,
-    kind: vhost ? `${KINDS[collection]} in ${vhost}` : KINDS[collection],
-    target: vhost ? href(collection, vhost, name) : href(collection, name),
-  }));
+  const matches = items.map((item) => {
+    const { name, vhost, user } = item;
+    if (collection === "connections")
+      return { name: clientName(item) || name, kind: `Connection of ${user} in ${vhost}`, target: href(collection, name) };
+    return {
+      name,
+      kind: vhost ? `${KINDS[collection]} in ${vhost}` : KINDS[collection],
+      target: vhost ? href(collection, vhost, name) : href(collection, name),
+    };
+  });
+  return { items: matches, filtered_count };
+};
+
+/** @type {(collection: string, text: string) => Promise<Api.Page<Match>>} */
+const findObjects = async (collection, text) => {
+  const page = await listMatches(collection, { name: text });
+  if (page.filtered_count === page.items.length) return page;
+
+  // The object with exactly this name may be on a later page.
+  const escaped = text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
+  const { items: exact } = await listMatches(collection, { name: `^${escaped}$`, use_regex: true });
+  const others = page.items.filter(({ target }) => !exact.some((match) => match.target === target));
+  return { ...page, items: [...exact, ...others].slice(0, MATCHES_PER_KIND) };
+};
+
+/** Exact matches come first, and then those that differ only in case. @type {(matches: Match[], text: string) => Match[]} */
+const ranked = (matches, text) => {
+  /** @param {Match} match */
+  const rank = ({ name }) => Number(name !== text) + Number(name.toLowerCase() !== text.toLowerCase());
+  return matches.toSorted((a, b) => rank(a) - rank(b));
 };
 
 class Search {
@@ -76,8 +94,11 @@ class Search {
       const sections = allowedSections().filter(({ path }) => path in KINDS);
       const found = await Promise.all(sections.map(({ path }) => findObjects(path, text)));
       if (text !== this.#text) return;
-      this.#matches = [...findPages(text), ...found.flat()];
-      this.#status = when(!this.#matches.length, empty("Nothing has this name."));
+      this.#matches = ranked([...findPages(text), ...found.flatMap(({ items }) => items)], text);
+      const omitted = found.reduce((sum, page) => sum + page.filtered_count - page.items.length, 0);
+      this.#status = this.#matches.length
+        ? note(when(omitted, `${count(omitted)} more not shown. Type more of the name.`))
+        : empty("Nothing has this name.");
     } catch (error) {
       this.#status = notice("bad", errorText(error));
     }

@@ -2,6 +2,7 @@
 
 import { ApiError } from "../api.js";
 import { count, errorText, textOrJson, UNKNOWN, words } from "../format.js";
+import { isCompound } from "../json.js";
 import { href } from "../state.js";
 import { html } from "../vendor.js";
 
@@ -50,9 +51,26 @@ export const panel = (body) => html`<div class="card">${body}</div>`;
 /** @param {View[]} cards */
 export const sideBySide = (...cards) => html`<div class="columns">${cards}</div>`;
 
+/** The buttons whose actions are under way. @type {WeakSet<EventTarget>} */
+const running = new WeakSet();
+
+/** Runs an action, unless the click is the second of a double click or the action still runs. @type {(event: MouseEvent, action: () => unknown) => Promise<void>} */
+const runOnce = async ({ detail, currentTarget: source }, action) => {
+  if (detail > 1 || !source || running.has(source)) return;
+  running.add(source);
+  try {
+    await action();
+  } finally {
+    running.delete(source);
+  }
+};
+
 /** @type {(label: string, action: () => unknown, style?: "primary" | "danger") => View} */
-export const button = (label, action, style) =>
-  html`<button type="button" class=${style ?? ""} @click=${() => action()}>${label}</button>`;
+export const button = (label, action, style) => {
+  /** @param {MouseEvent} event */
+  const clicked = (event) => runOnce(event, action);
+  return html`<button type="button" class=${style ?? ""} @click=${clicked}>${label}</button>`;
+};
 
 /** Buttons that open from one. @type {(label: string, items: View) => View} */
 export const menu = (label, items) =>
@@ -127,7 +145,7 @@ export const facts = (values) =>
 /** Arguments, headers or a policy definition. Nested tables are indented. @type {(table: Api.Table | undefined) => View} */
 export const pairs = (table) => {
   const lines = Object.entries(table ?? {}).map(([key, value]) => {
-    const nested = typeof value === "object" && !Array.isArray(value) ? pairs(Object(value)) : null;
+    const nested = isCompound(value) && !Array.isArray(value) ? pairs(Object(value)) : null;
     return html`<code class="pair"><span>${key}:</span> ${nested ?? textOrJson(value)}</code>`;
   });
   return when(lines.length, html`<div>${lines}</div>`);

@@ -40,14 +40,25 @@ const deathItem = (vhost, death) => {
   </li>`;
 };
 
-/** With `raw`, the payload and headers are shown as they are. @type {(vhost: string, message: Api.Message, position: number, raw: boolean) => View} */
-export const messageCard = (vhost, message, position, raw) => {
+/** @param {Pick<Api.Message, "payload" | "payload_encoding">} message */
+export const payloadBytes = ({ payload, payload_encoding: encoding }) =>
+  encoding === "base64"
+    ? Uint8Array.from(atob(payload), (character) => character.charCodeAt(0))
+    : new TextEncoder().encode(payload);
+
+/** Cuts a payload for display. The limit is a multiple of four, so Base64 stays valid. @param {Api.Message} message */
+export const shortened = (message) => ({ ...message, payload: message.payload.slice(0, MAX_SHOWN_BYTES) });
+
+/** With `raw`, the payload and headers are shown as they are. @type {(vhost: string, message: Api.Message, title: string, raw: boolean, extra?: View) => View} */
+export const messageCard = (vhost, message, title, raw, extra) => {
+  const shown = payloadBytes(message).length;
+  const isTruncated = shown < message.payload_bytes;
   const { headers = {}, ...properties } = message.properties;
   const deaths = !raw && isHistory(headers["x-death"]) ? headers["x-death"] : null;
   const otherHeaders = Object.entries(headers).filter(([name]) => !deaths || !DEATH_HEADER.test(name));
   const json = !raw && message.payload_encoding === "string" ? indentJson(message.payload) : null;
   return card(
-    `Message ${count(position)}`,
+    title,
     [
       deaths &&
         html`<ol class="history" aria-label="History">
@@ -62,11 +73,13 @@ export const messageCard = (vhost, message, position, raw) => {
         Headers: pairs(Object.fromEntries(otherHeaders)),
       }),
       html`<pre>${json ?? message.payload}</pre>`,
+      note(when(isTruncated, `These are the first ${count(shown)} of ${count(message.payload_bytes)} bytes.`)),
     ],
     when(message.redelivered, badge("redelivered", "warn")),
     when(json, badge("JSON")),
     when(message.payload_encoding === "base64", badge("Base64")),
-    when(message.payload_bytes > MAX_SHOWN_BYTES, badge("truncated", "warn")),
+    when(isTruncated, badge("truncated", "warn")),
     badge(bytes(message.payload_bytes)),
+    extra,
   );
 };

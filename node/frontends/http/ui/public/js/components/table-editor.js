@@ -1,6 +1,7 @@
 // An editor for tables of typed values: arguments, headers and policy definitions.
 
 import { textOrJson } from "../format.js";
+import { LargeInteger, parseJson } from "../json.js";
 import { html, keyed, render } from "../vendor.js";
 import { note } from "./display.js";
 import { picker, valueOf } from "./fields.js";
@@ -10,19 +11,26 @@ import { picker, valueOf } from "./fields.js";
 
 const SCALAR_TYPES = ["string", "number", "boolean"];
 
+/** @param {unknown} value */
+const typeOf = (value) => (value instanceof LargeInteger ? "number" : typeof value);
+
 /** @type {(entry: Entry) => unknown} */
 const parse = ({ key, text, type }) => {
   if (type === "string") return text;
   const invalid = new Error(`The value of "${key}" is not a valid ${type} value.`);
   let value;
   try {
-    value = JSON.parse(text);
+    value = parseJson(text);
   } catch {
     throw invalid;
   }
-  if (type !== "JSON" && typeof value !== type) throw invalid;
-  if (type === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER)
-    throw new Error(`The value of "${key}" is too large.`);
+  if (type !== "JSON" && typeOf(value) !== type) throw invalid;
+  // The node would round an integer that does not fit into 64 bits, and an older browser has rounded it already.
+  const isRounded =
+    value instanceof LargeInteger
+      ? BigInt.asIntN(64, BigInt(String(value))) !== BigInt(String(value))
+      : type === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER;
+  if (isRounded) throw new Error(`The value of "${key}" is too large.`);
   return value;
 };
 
@@ -46,7 +54,7 @@ export class TableEditor {
     this.#entries = Object.entries(initial).map(([key, value]) => ({
       key,
       text: textOrJson(value),
-      type: SCALAR_TYPES.includes(typeof value) ? typeof value : "JSON",
+      type: SCALAR_TYPES.includes(typeOf(value)) ? typeOf(value) : "JSON",
     }));
   }
 
@@ -88,7 +96,14 @@ export class TableEditor {
   /** @param {string} key */
   #add(key) {
     this.#entries.push({ key, text: "", type: this.#shortcuts[key] ?? "string" });
-    [...this.view().querySelectorAll("input")].at(key ? -1 : -2)?.focus();
+    this.#rowsChanged();
+    [...this.#element.querySelectorAll("input")].at(key ? -1 : -2)?.focus();
+  }
+
+  /** Tells the form of an edit that no text field reports. */
+  #rowsChanged() {
+    this.view();
+    this.#element.dispatchEvent(new Event("input", { bubbles: true }));
   }
 
   /** @param {Entry} entry */
@@ -100,12 +115,17 @@ export class TableEditor {
     };
     const remove = () => {
       this.#entries = this.#entries.filter((other) => other !== entry);
-      this.view();
+      this.#rowsChanged();
+    };
+    /** @param {string} type */
+    const setType = (type) => {
+      entry.type = type;
+      this.#rowsChanged();
     };
     return html`<div class="argument">
       <input aria-label="Key" placeholder="key" value=${entry.key} @input=${update("key")} />
       <input aria-label="Value" placeholder="value" value=${entry.text} @input=${update("text")} />
-      ${picker("Value type", [...SCALAR_TYPES, "JSON"], entry.type, (type) => (entry.type = type))}
+      ${picker("Value type", [...SCALAR_TYPES, "JSON"], entry.type, setType)}
       <button type="button" aria-label="Remove" @click=${remove}>×</button>
       ${note(this.#help?.(entry.key))}
     </div>`;

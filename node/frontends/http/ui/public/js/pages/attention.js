@@ -18,9 +18,10 @@ import {
 } from "../components/display.js";
 import { picker } from "../components/fields.js";
 import { pagedTable, phone } from "../components/table.js";
-import { age, count, words } from "../format.js";
-import { query, setQuery } from "../state.js";
+import { age, count, errorText, words } from "../format.js";
+import { query, selectedVhost, setQuery } from "../state.js";
 import { html } from "../vendor.js";
+import { loadForwardingFailures } from "./forwarding-failures.js";
 import { loadHealthCard } from "./health.js";
 import { explainRoute } from "./route.js";
 
@@ -66,6 +67,8 @@ const explanation = ({ vhost, name, reason, client, routing_keys: keys }) => [
 const subjectLink = ({ kind, vhost, name }) => {
   // Only administrators can open a virtual host's page.
   if (kind === "vhost") return name;
+  if (kind === "shovel") return link(name, "shovels");
+  if (kind === "link") return link(name, "federation");
   return (kind === "exchange" ? exchangeLink : queueLink)(vhost, name);
 };
 
@@ -73,7 +76,7 @@ const subjectLink = ({ kind, vhost, name }) => {
 export const findingNotice = (finding) => notice(tone(finding), explanation(finding));
 
 /** @param {Api.Finding} finding */
-const vhostNote = ({ vhost, kind }) => note(when(vhost !== "/" && kind !== "vhost", `in ${vhost}`));
+const vhostNote = ({ vhost, kind }) => note(when(vhost && vhost !== "/" && kind !== "vhost", `in ${vhost}`));
 
 /** @param {Api.Finding} finding */
 const item = (finding) =>
@@ -85,22 +88,36 @@ const item = (finding) =>
 
 const health = () => part("The cluster's health", loadHealthCard());
 
-export async function attentionCards() {
-  /** @type {[Api.Page<Api.Finding>, View]} */
-  const [{ items, filtered_count: total }, cluster] = await Promise.all([
-    get("attention", { page: 1, page_size: ON_OVERVIEW }),
-    health(),
-  ]);
-  // Without a reply from every node, no findings are no good news.
-  if (!total) return cluster ?? when(!missingNodes.size, notice("good", "Nothing needs attention."));
-  const queues = card(
-    "Needs attention",
-    html`<ul class="findings">
-      ${items.map(item)}
-    </ul>`,
-    when(total > items.length, link(`Show all ${count(total)}`, "attention")),
+/** @param {Api.Finding[]} findings */
+const findingList = (findings) =>
+  html`<ul class="findings">
+    ${findings.map(item)}
+  </ul>`;
+
+/** @param {string} vhost @returns {Promise<{failures: Api.Finding[], warning?: View}>} */
+const forwarding = (vhost) =>
+  loadForwardingFailures(vhost).then(
+    (failures) => ({ failures }),
+    (error) => ({ failures: [], warning: notice("warn", `Shovels and links failed to load: ${errorText(error)}`) }),
   );
-  return [cluster, queues];
+
+export async function attentionCards() {
+  /** @type {Promise<Api.Page<Api.Finding>>} */
+  const listed = get("attention", { page: 1, page_size: ON_OVERVIEW });
+  const [page, cluster, { failures, warning }] = await Promise.all([listed, health(), forwarding("")]);
+  const total = page.filtered_count + failures.length;
+  // Without a reply from every node, no findings are no good news.
+  if (!total) return cluster ?? warning ?? when(!missingNodes.size, notice("good", "Nothing needs attention."));
+
+  const urgent = page.items.filter(({ problem }) => URGENT.includes(problem));
+  const items = [...urgent, ...failures, ...page.items.slice(urgent.length)].slice(0, ON_OVERVIEW);
+  const all = when(total > items.length, link(`Show all ${count(total)}`, "attention"));
+  return [cluster, warning, card("Needs attention", findingList(items), all)];
+}
+
+async function forwardingCard() {
+  const { failures, warning } = await forwarding(selectedVhost());
+  return warning ?? when(failures.length, card("Shovels and federation links", findingList(failures)));
 }
 
 /** A phone has room for one column, which therefore has the whole finding. @param {Api.Finding} finding */
@@ -138,6 +155,6 @@ export const attentionPage = async () => {
   );
   return [
     heading("Needs attention", "Problems of the cluster, its queues, exchanges and clients, the most urgent first", pickers),
-    await Promise.all([health(), pagedTable("findings", scoped("attention"), COLUMNS, chosen)]),
+    await Promise.all([health(), forwardingCard(), pagedTable("findings", scoped("attention"), COLUMNS, chosen)]),
   ];
 };

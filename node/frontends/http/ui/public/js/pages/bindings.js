@@ -1,6 +1,6 @@
 // The bindings of a queue or an exchange.
 
-import { path, post, remove } from "../api.js";
+import { find, path, post, remove } from "../api.js";
 import { actionsColumn, pairsColumn } from "../components/columns.js";
 import { confirmButton, openForm } from "../components/dialog.js";
 import { badge, button, card, code, exchangeLink, queueLink, when } from "../components/display.js";
@@ -11,6 +11,9 @@ import { table } from "../components/table.js";
 /** @param {Partial<Api.Binding>} ends */
 const bindingsPath = ({ vhost = "", source = "", destination = "", destination_type }) =>
   path`bindings/${vhost}/e/${source}/${destination_type === "queue" ? "q" : "e"}/${destination}`;
+
+/** The same text for equal tables, whatever the order of their keys. @param {Api.Table} table */
+const canonical = (table) => JSON.stringify(Object.entries(table).sort(([a], [b]) => (a < b ? -1 : 1)));
 
 /** @param {Partial<Api.Binding>} fixed The virtual host and one end. */
 function addBinding(fixed) {
@@ -28,8 +31,15 @@ function addBinding(fixed) {
       input("key", "Routing key"),
       editor.view({ "x-match": "string" }),
     ],
-    submit: ({ key, ...end }) =>
-      post(bindingsPath({ ...fixed, ...end }), { routing_key: key, arguments: editor.value() }),
+    submit: async ({ key, ...end }) => {
+      const resource = bindingsPath({ ...fixed, ...end });
+      const wanted = editor.value();
+      /** @type {Api.Binding[] | null} */
+      const present = await find(resource);
+      if (present?.some((binding) => binding.routing_key === key && canonical(binding.arguments) === canonical(wanted)))
+        throw new Error("This binding exists already.");
+      await post(resource, { routing_key: key, arguments: wanted });
+    },
   });
 }
 

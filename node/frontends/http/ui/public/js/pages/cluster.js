@@ -101,6 +101,7 @@ const rebalanceLeaders = () =>
   openForm({
     title: "Rebalance leaders",
     verb: "Rebalance",
+    outcome: "started",
     fields: () => html`<p>Queue leaders are spread evenly over the nodes, in the background.</p>`,
     submit: () => post("rebalance/queues"),
   });

@@ -1,6 +1,6 @@
 // Exchanges.
 
-import { get, getCached, path, put, remove, scoped } from "../api.js";
+import { create, get, getCached, path, remove, scoped } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { optional, rateColumn, textColumn, VHOST } from "../components/columns.js";
 import { confirmButton, deleteButton, openForm } from "../components/dialog.js";
@@ -23,6 +23,7 @@ import { pagedTable } from "../components/table.js";
 import { count } from "../format.js";
 import { findingNotice } from "./attention.js";
 import { bindingsCard } from "./bindings.js";
+import { assessExchangeDeletion, assessHeld } from "./deletions.js";
 import { flowCards } from "./flows.js";
 import { peek, publish } from "./messages.js";
 import { explainRoute } from "./route.js";
@@ -65,7 +66,7 @@ function addExchange() {
       editor.view({ "alternate-exchange": "string", ...ARGUMENTS[type] }),
     ],
     submit: ({ vhost, name, type, durable, autoDelete, internal }) =>
-      put(path`exchanges/${vhost}/${name}`, {
+      create(path`exchanges/${vhost}/${name}`, {
         type,
         durable: Boolean(durable),
         auto_delete: Boolean(autoDelete),
@@ -108,7 +109,7 @@ function holdingCard({ vhost, name, holding_queue: queue, messages_delayed: wait
     "Waiting messages",
     facts({ Messages: count(waiting), Queue: link(queue, "queues", vhost, queue) }),
     button("Peek", () => peek({ vhost, name: queue })),
-    confirmButton("Purge", name, `All waiting messages are discarded (now ${count(waiting)}).`, purge, "danger"),
+    confirmButton("Purge", name, () => assessHeld({ vhost, name: queue }), purge, "danger"),
   );
 }
 
@@ -122,7 +123,7 @@ export const exchangePage = async (vhost, name) => {
     bindings(vhost, name),
     get(`${resource}/attention`).catch(() => []),
   ]);
-  const contents = exchange.holding_queue ? "bindings and waiting messages" : "bindings";
+  const assessDeletion = () => assessExchangeDeletion(vhost, name, exchange.holding_queue);
   const details = facts({
     Type: exchange.type,
     Features: features(exchange),
@@ -138,7 +139,7 @@ export const exchangePage = async (vhost, name) => {
         !exchange.internal,
         button("Publish", () => publish(vhost, name)),
       ),
-      when(!name.startsWith("amq."), deleteButton(name, `Its ${contents} are deleted too.`, resource, "exchanges")),
+      when(!name.startsWith("amq."), deleteButton(name, assessDeletion, resource, "exchanges")),
     ),
     findings.map(findingNotice),
     sideBySide(charts.card("routing", exchange.message_stats), card("Details", details)),

@@ -14,6 +14,7 @@ const NAME = { title: "Name", key: "name", cell: ({ name, desc }) => [name, note
 const enableButton = (verb, subject, flags) => {
   const experimental = flags.some(({ stability }) => stability === "experimental");
   const effects = [
+    `This enables ${flags.map(({ name }) => name).join(", ")}.`,
     when(experimental, "This flag is experimental: a later release may be unable to upgrade the cluster."),
     when(
       flags.some(({ name }) => name === "khepri_db"),

@@ -18,7 +18,7 @@ import { inline, input, nameField, vhostField } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
 import { table } from "../components/table.js";
 import { hasRole } from "../session.js";
-import { ackModeField, parametersCard } from "./parameters.js";
+import { ackModeField, parametersCard, parseUris } from "./parameters.js";
 
 const SETTINGS = {
   exchange: "string",
@@ -71,8 +71,7 @@ function addUpstream() {
       editor.view(SETTINGS),
     ],
     submit: ({ vhost, name, uri, ackMode }) => {
-      const uris = uri.trim().split(/\s+/);
-      const value = { uri: uris.length === 1 ? uris[0] : uris, "ack-mode": ackMode, ...editor.value() };
+      const value = { uri: parseUris(uri), "ack-mode": ackMode, ...editor.value() };
       return create(path`parameters/federation-upstream/${vhost}/${name}`, { value });
     },
   });
@@ -92,5 +91,5 @@ export const federationPage = async () => [
     "A link starts when a policy names an upstream for an exchange or a queue",
     when(hasRole("policymaker"), button("Add upstream", addUpstream, "primary")),
   ),
-  await Promise.all([linksCard(), parametersCard("Upstreams", "federation-upstream", "Its links stop.")]),
+  await Promise.all([linksCard(), parametersCard("Upstreams", "federation-upstream", "Its links stop.", SETTINGS)]),
 ];

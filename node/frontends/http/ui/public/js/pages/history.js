@@ -1,7 +1,7 @@
 // What happened to the cluster, and who changed what.
 
 import { get, getCached } from "../api.js";
-import { badge, empty, heading, note, panel, when } from "../components/display.js";
+import { badge, empty, heading, note, notice, panel, when } from "../components/display.js";
 import { picker } from "../components/fields.js";
 import { pageButton, queryBox } from "../components/query-box.js";
 import { dateTime, textOrJson } from "../format.js";
@@ -57,8 +57,8 @@ export const historyPage = async () => {
   const chosen = Object.fromEntries(FILTERS.map((key) => [key, query().get(key) ?? ""]));
   // Entries about the cluster belong to no virtual host.
   const vhost = isAdministrator && chosen.category !== "cluster" ? selectedVhost() : "";
-  /** @type {[{items: Api.HistoryEntry[]}, {name: string}[]]} */
-  const [{ items }, nodes] = await Promise.all([
+  /** @type {[{items: Api.HistoryEntry[], missing_nodes: string[]}, {name: string}[]]} */
+  const [{ items, missing_nodes: missing }, nodes] = await Promise.all([
     get("history", { ...chosen, vhost, limit: PAGE_SIZE + 1 }),
     getCached("nodes?columns=name"),
   ]);
@@ -81,6 +81,7 @@ export const historyPage = async () => {
   const scope = vhost ? `in the virtual host ${vhost}` : "to the cluster";
   return [
     heading("History", `What happened ${scope}${isAdministrator ? ", and who changed what" : ""}`),
+    when(missing.length, notice("warn", `The entries of ${missing.join(", ")} are missing. Each node stores its own.`)),
     panel(
       html`<div class="row filters">${filters}</div>
         <ol class="entries" aria-label="Entries">

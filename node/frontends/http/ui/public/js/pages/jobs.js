@@ -5,9 +5,10 @@ import { openForm, toast } from "../components/dialog.js";
 import { bar, button, card, note, notice, queueLink, stateBadge, when } from "../components/display.js";
 import { checkbox, inline, input, select } from "../components/fields.js";
 import { DEATH_REASONS } from "../components/message.js";
-import { count, dateTime, errorText, words } from "../format.js";
+import { count, counted, dateTime, errorText, words } from "../format.js";
 import { refresh, refreshSoon } from "../state.js";
 import { html } from "../vendor.js";
+import { assessCounts } from "./deletions.js";
 
 /** A queue's page shows this many jobs, the newest. */
 const SHOWN_JOBS = 3;
@@ -24,8 +25,16 @@ const ACTIONS = {
 /** @param {Api.Named} queue */
 const jobsPath = ({ vhost, name }) => path`queues/${vhost}/${name}/jobs`;
 
-/** @type {(queue: Api.Named, action: Api.Job["action"]) => void} */
-export const startJob = (queue, action) => {
+/** @type {(queue: Api.Named, action: Api.Job["action"], values: Record<string, string>) => Promise<Effect>} */
+const assessJob = (queue, action, { count: limit, dryRun }) =>
+  assessCounts(queue, ({ messages_ready: ready = 0, messages_delayed: delayed = 0 }) => ({
+    view: notice("", `The queue has ${counted(ready + delayed, "waiting message")}.`),
+    // Only the job itself can tell how many match its conditions.
+    loss: action === "delete" && !dryRun ? Math.min(ready + delayed, Number(limit || Infinity)) : 0,
+  }));
+
+/** @type {(queue: Api.Named, action: Api.Job["action"], initial?: Record<string, string>) => void} */
+export const startJob = (queue, action, initial = {}) => {
   const { verb, effect } = ACTIONS[action];
   const hint = action === "redrive" ? "Optional: sends them all to this queue instead." : "";
   openForm({
@@ -33,21 +42,27 @@ export const startJob = (queue, action) => {
     verb,
     outcome: "started",
     danger: action === "delete",
+    preview: assessJob(queue, action, initial),
+    assess: (values) => assessJob(queue, action, values),
     fields: () => [
-      html`<p>${effect} This takes all messages that wait here now, unless you narrow the selection.</p>`,
+      html`<p>${effect} This takes the waiting messages that meet all conditions, and without any it takes them all.</p>`,
       when(action !== "delete", input("to", "To queue", { required: action === "move", hint })),
+      inline(
+        input("message_id", "Message ID", { value: initial.message_id }),
+        input("correlation_id", "Correlation ID", { value: initial.correlation_id }),
+      ),
       inline(
         select("reason", "Reason of death", [["", "Any"], ...DEATH_REASONS], ""),
         input("origin", "Died in queue"),
       ),
       inline(input("header", "With header"), input("value", "Header value")),
       inline(
-        input("count", "At most", { type: "number", min: 1 }),
+        input("count", "At most", { type: "number", min: 1, value: initial.count }),
         input("rate", "Per second", { type: "number", min: 1 }),
       ),
       checkbox("dryRun", "Only count them (dry run)"),
     ],
-    submit: async ({ to, reason, origin, header, value, count: limit, rate, dryRun }) => {
+    submit: async ({ to, message_id, correlation_id, reason, origin, header, value, count: limit, rate, dryRun }) => {
       // Ignoring half a filter would select every message.
       if (value && !header) throw new Error("The header value needs the name of its header.");
       if (to && !(await find(path`queues/${queue.vhost}/${to}`))) throw new Error(`Cannot find the queue "${to}".`);
@@ -55,6 +70,8 @@ export const startJob = (queue, action) => {
         action,
         dry_run: Boolean(dryRun),
         ...(to && { to }),
+        ...(message_id && { message_id }),
+        ...(correlation_id && { correlation_id }),
         ...(reason && { reason }),
         ...(origin && { origin }),
         ...(header && { headers: { [header]: value } }),
@@ -69,6 +86,8 @@ export const startJob = (queue, action) => {
 const settings = (job) =>
   [
     `Started by ${job.user} on ${dateTime(job.started_at)}`,
+    job.message_id && `message ID ${job.message_id}`,
+    job.correlation_id && `correlation ID ${job.correlation_id}`,
     job.reason && words(job.reason),
     job.origin && `died in ${job.origin}`,
     ...Object.entries(job.headers ?? {}).map(([name, value]) => `${name} = ${value}`),
@@ -86,6 +105,8 @@ const jobItem = (queue, job) => {
     remove(jobsPath(queue) + path`/${job.id}`).then(refresh, (error) => toast(`Cancel failed: ${errorText(error)}`));
   const share = Math.max(job.scanned / (job.total || 1), job.count ? job.processed / job.count : 0);
   const skips = Object.entries(job.skip_reasons);
+  const missedId = job.state === "completed" && (job.message_id || job.correlation_id) && !job.processed && !skips.length;
+  const duplicates = `${counted(job.possible_duplicates, "message")} may also have reached a consumer of this queue.`;
   return html`<li>
     <div class="row spread">
       <p>
@@ -97,6 +118,8 @@ const jobItem = (queue, job) => {
     </div>
     ${when(running, bar("Progress", share, 1))} ${note(settings(job))}
     ${skips.map(([reason, messages]) => notice("warn", `${count(messages)} skipped: ${reason}`))}
+    ${when(missedId, notice("warn", "No waiting message matched. Jobs skip the messages that consumers hold."))}
+    ${when(job.possible_duplicates, notice("warn", duplicates))}
     ${when(running && job.blocked, notice("warn", "It waits for a memory or disk alarm to end."))}
     ${when(job.error, notice("bad", job.error))}
   </li>`;
@@ -123,5 +146,6 @@ export async function jobsCard(queue) {
   const list = html`<ul class="jobs">
     ${jobs.slice(0, SHOWN_JOBS).map((job) => jobItem(queue, job))}
   </ul>`;
-  return when(jobs.length, card("Jobs", list));
+  const scope = note(when(jobs.length > SHOWN_JOBS, `These are the latest ${SHOWN_JOBS} of ${count(jobs.length)}.`));
+  return when(jobs.length, card("Jobs", [list, scope]));
 }

@@ -2,10 +2,11 @@
 
 import { get, path, put, scoped } from "../api.js";
 import { actionsColumn, numberColumn, textColumn } from "../components/columns.js";
-import { deleteButton, openForm } from "../components/dialog.js";
-import { button, card, heading } from "../components/display.js";
+import { deleteButton, editButton, openForm } from "../components/dialog.js";
+import { card, heading, note, when } from "../components/display.js";
 import { inline, input, select, vhostField } from "../components/fields.js";
 import { table } from "../components/table.js";
+import { count } from "../format.js";
 
 /** @typedef {{owner: "vhost" | "user", label: string, names: string[]}} Kind */
 
@@ -15,20 +16,27 @@ const KINDS = [
   { owner: "user", label: "User", names: ["max-connections", "max-channels"] },
 ];
 
-/** @param {Kind} kind */
-function setLimit({ owner, label, names }) {
-  openForm({
-    title: `Set ${label.toLowerCase()} limit`,
-    verb: "Save",
-    fields: () =>
+/** @type {(kind: Kind, existing: Api.Limits[]) => void} */
+const setLimit = ({ owner, label, names }, existing) => {
+  /** @param {Record<string, string>} values */
+  const fields = (values) => {
+    const present = existing.find((entry) => entry[owner] === values[owner])?.value[values.limit];
+    return [
       inline(
         owner === "vhost" ? vhostField() : input("user", label, { required: true }),
         select("limit", "Limit", names, names[0]),
-        input("value", "Value", { type: "number", min: 0, required: true }),
+        input("value", "Value", { type: "number", min: 0, required: true, value: present }),
       ),
+      note(when(present !== undefined, `This replaces the limit of ${count(present)}.`)),
+    ];
+  };
+  openForm({
+    title: `Set ${label.toLowerCase()} limit`,
+    verb: "Save",
+    fields,
     submit: (values) => put(path`${owner}-limits/${values[owner]}/${values.limit}`, { value: Number(values.value) }),
   });
-}
+};
 
 /** @param {Kind} kind */
 async function limitsCard(kind) {
@@ -50,7 +58,11 @@ async function limitsCard(kind) {
   return card(
     `${kind.label}s`,
     table(`${noun}s`, rows, columns),
-    button(`Set ${noun}`, () => setLimit(kind)),
+    editButton(
+      `Set ${noun}`,
+      () => get(`${kind.owner}-limits`),
+      (/** @type {Api.Limits[]} */ existing) => setLimit(kind, existing),
+    ),
   );
 }
 

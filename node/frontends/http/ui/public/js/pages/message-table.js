@@ -4,10 +4,11 @@ import { get, path } from "../api.js";
 import { numberColumn, textColumn, wide } from "../components/columns.js";
 import { createDialog } from "../components/dialog.js";
 import { button, code, heading, note, panel, queueLink, when } from "../components/display.js";
-import { MAX_SHOWN_BYTES, messageCard } from "../components/message.js";
+import { MAX_SHOWN_BYTES, messageCard, payloadBytes } from "../components/message.js";
 import { pageButton, queryBox } from "../components/query-box.js";
 import { plainTable } from "../components/table.js";
 import { bytes, count } from "../format.js";
+import { isCompound } from "../json.js";
 import { session } from "../session.js";
 import { query, refresh } from "../state.js";
 import { html, render } from "../vendor.js";
@@ -35,15 +36,13 @@ addEventListener("hashchange", forget);
 
 /** Whether a name or a value at any depth has the text. @type {(value: unknown, text: string) => boolean} */
 const contains = (value, text) =>
-  typeof value === "object" && value !== null
+  isCompound(value)
     ? (Array.isArray(value) ? value : Object.entries(value)).some((part) => contains(part, text))
     : String(value).toLowerCase().includes(text);
 
 /** Binary payloads have text in them too, which Base64 would hide. @param {Api.Message} message */
-const payloadText = ({ payload, payload_encoding }) =>
-  payload_encoding === "base64"
-    ? new TextDecoder().decode(Uint8Array.from(atob(payload), (character) => character.charCodeAt(0)))
-    : payload;
+const payloadText = (message) =>
+  message.payload_encoding === "base64" ? new TextDecoder().decode(payloadBytes(message)) : message.payload;
 
 /** @type {(resource: string, offset: number, text: string, signal: AbortSignal) => Promise<Found>} */
 const search = async (resource, offset, text, signal) => {
@@ -89,7 +88,7 @@ const show = (vhost, row) => {
   const dialog = createDialog("Message");
   render(
     html`<form method="dialog" class="stack">
-      ${messageCard(vhost, row, row.position, false)}
+      ${messageCard(vhost, row, `Message ${count(row.position)}`, false)}
       <footer class="row"><button>Close</button></footer>
     </form>`,
     dialog,

@@ -1,12 +1,12 @@
 // Dialogs that publish, get and peek at messages.
 
-import { get, path, post } from "../api.js";
+import { get, path, post, saveFile } from "../api.js";
 import { openForm } from "../components/dialog.js";
-import { empty, note, notice, when } from "../components/display.js";
+import { button, empty, note, notice, when } from "../components/display.js";
 import { checkbox, inline, input, select, textarea } from "../components/fields.js";
-import { MAX_SHOWN_BYTES, messageCard } from "../components/message.js";
+import { MAX_SHOWN_BYTES, messageCard, payloadBytes } from "../components/message.js";
 import { TableEditor } from "../components/table-editor.js";
-import { count } from "../format.js";
+import { count, errorText } from "../format.js";
 import { html } from "../vendor.js";
 
 const PROPERTIES = {
@@ -72,7 +72,9 @@ const readOptions = (values) => ({
 /** @type {(vhost: string, messages: Api.Message[], values: Record<string, string>) => View} */
 const messageCards = (vhost, messages, { offset = "0", encoding }) =>
   messages.length
-    ? messages.map((message, index) => messageCard(vhost, message, Number(offset) + index + 1, encoding === "raw"))
+    ? messages.map((message, index) =>
+        messageCard(vhost, message, `Message ${count(Number(offset) + index + 1)}`, encoding === "raw"),
+      )
     : empty(Number(offset) ? "No further messages." : "No ready messages.");
 
 /**
@@ -105,6 +107,7 @@ export function peek({ vhost, name }) {
   openForm({
     title: `Peek at ${name}`,
     verb: "Peek",
+    readOnly: true,
     fields: () => [
       inline(
         input("count", "Messages", { type: "number", value: 5, min: 1, required: true }),
@@ -127,8 +130,32 @@ export function peek({ vhost, name }) {
   }).requestSubmit();
 }
 
+/** @param {string} ackmode */
+const removes = (ackmode) => ackmode.endsWith("false");
+
+/** @type {(vhost: string, message: Api.Message, number: number, raw: boolean) => View} */
+const removedCard = (vhost, message, number, raw) => {
+  const save = () => saveFile(new Blob([payloadBytes(message)]), `message-${number}`);
+  return messageCard(vhost, message, `Removed message ${count(number)}`, raw, button("Save payload", save));
+};
+
 /** @param {Api.Named} queue */
 export function getMessages({ vhost, name }) {
+  /** The dialog has the only copy of a removed message, so it shows all of it until it is closed. Newest first. @type {View[]} */
+  const removed = [];
+
+  /** @param {Record<string, string>} values */
+  const take = async (values) => {
+    const isFinal = removes(values.ackmode);
+    const options = { ...readOptions(values), ...(isFinal && { truncate: undefined }) };
+    /** @type {Api.Message[]} */
+    const messages = await post(path`queues/${vhost}/${name}/get`, options);
+    if (!isFinal || !messages.length) return messageCards(vhost, messages, values);
+    const raw = values.encoding === "raw";
+    removed.unshift(...messages.map((message, at) => removedCard(vhost, message, removed.length + at + 1, raw)));
+    return null;
+  };
+
   openForm({
     title: `Get messages from ${name}`,
     verb: "Get",
@@ -140,12 +167,11 @@ export function getMessages({ vhost, name }) {
       ),
       notice(
         "warn",
-        ackmode.endsWith("false")
-          ? "The messages leave the queue permanently."
+        removes(ackmode)
+          ? "The messages leave the queue permanently. They stay on display until you close this dialog."
           : "The messages are marked as redelivered, and may reach their delivery limit. Peek avoids that.",
       ),
     ],
-    submit: async (values) =>
-      messageCards(vhost, await post(path`queues/${vhost}/${name}/get`, readOptions(values)), values),
+    submit: async (values) => [await take(values).catch((error) => notice("bad", errorText(error))), ...removed],
   });
 }

@@ -36,6 +36,7 @@ function start() {
   openForm({
     title: "Start migration",
     verb: "Start",
+    outcome: "requested",
     fields: () => "All nodes must be running. Clients stay connected. You cannot return to the legacy store.",
     submit: async () => {
       requestError = "";

@@ -138,7 +138,10 @@ async function diskCards(name) {
   if (rest > 0) shares.push(["All others", rest]);
   return sideBySide(
     card("Disk by virtual host", [bars(shares, bytes), note(`Queues take ${bytes(usage.bytes)} on this node.`)]),
-    card("Disk by queue", table("queues on disk", usage.queues.slice(0, LARGEST), DISK_COLUMNS)),
+    card("Disk by queue", [
+      table("queues on disk", usage.queues.slice(0, LARGEST), DISK_COLUMNS),
+      note(when(usage.queues.length > LARGEST, `These are the ${LARGEST} largest.`)),
+    ]),
   );
 }
 

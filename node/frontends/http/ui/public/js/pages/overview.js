@@ -3,7 +3,7 @@
 import { get, put } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { actionsColumn, textColumn } from "../components/columns.js";
-import { openForm } from "../components/dialog.js";
+import { editButton, openForm } from "../components/dialog.js";
 import { button, card, heading, link, part, sideBySide, stats, when } from "../components/display.js";
 import { input } from "../components/fields.js";
 import { table } from "../components/table.js";
@@ -13,8 +13,8 @@ import { attentionCards } from "./attention.js";
 import { exportDefinitions, importDefinitions } from "./definitions.js";
 import { NODE_COLUMNS, partitionWarning, resetButton } from "./node.js";
 
-/** @param {string} current */
-function renameCluster(current) {
+/** @param {{name: string}} cluster */
+function renameCluster({ name: current }) {
   openForm({
     title: "Rename cluster",
     verb: "Rename",
@@ -58,7 +58,7 @@ export const overviewPage = async () => {
       "Overview",
       `All virtual hosts of ${overview.cluster_name} · ${overview.product_name} ${overview.product_version}`,
       when(hasRole("administrator"), [
-        button("Rename cluster", () => renameCluster(overview.cluster_name)),
+        editButton("Rename cluster", () => get("cluster-name"), renameCluster),
         button("Export definitions", exportDefinitions),
         button("Import definitions", importDefinitions),
       ]),

@@ -1,16 +1,15 @@
 // Policies and operator policies.
 
-import { create, get, path, put, remove, scoped } from "../api.js";
+import { get, path, put, remove, requireAbsent, scoped } from "../api.js";
 import { actionsColumn, numberColumn, pairsColumn, textColumn, VHOST } from "../components/columns.js";
-import { openForm } from "../components/dialog.js";
+import { editButton, openForm } from "../components/dialog.js";
 import { button, card, code, heading, when } from "../components/display.js";
 import { formValues, inline, input, nameField, select, vhostField } from "../components/fields.js";
-import { LossGuard } from "../components/force.js";
 import { TableEditor } from "../components/table-editor.js";
 import { table } from "../components/table.js";
 import { hasRole } from "../session.js";
 import { html } from "../vendor.js";
-import { changeList, loadChanges, loadDeletion, NOT_DELETED, NOT_SAVED, warningOf } from "./policy-changes.js";
+import { changeList, effectOf, loadChanges, loadDeletion } from "./policy-changes.js";
 import { loadMatches, PolicyPreview } from "./policy-preview.js";
 import { OPERATOR_POLICY_KEYS, POLICY_KEYS } from "./queue-settings.js";
 import { settingHelp } from "./setting-help.js";
@@ -61,9 +60,8 @@ const edit = (kind, policy) => {
   const editor = new TableEditor("Definition", policy?.definition, settingHelp);
   const preview = new PolicyPreview("Matches", "What the pattern matches appears here.");
   const changes = new PolicyPreview("Changes", "What would change appears here once the form is complete.");
-  /** The draft whose losses the user has been warned of. */
-  let warnedOf = "";
-  const guard = new LossGuard();
+  /** @param {Record<string, string>} values */
+  const resourceOf = ({ vhost, name }) => path`${kind.collection}/${vhost}/${name}`;
   const target = policy?.["apply-to"] ?? kind.targets[0];
   const form = openForm({
     title: `${policy ? "Edit" : "Add"} ${kind.noun}`,
@@ -83,16 +81,15 @@ const edit = (kind, policy) => {
       editor.view(kind.keys),
       changes.element,
     ],
-    submit: async (values) => {
-      const resource = path`${kind.collection}/${values.vhost}/${values.name}`;
+    assess: async (values) => {
+      const page = await loadChanges(resourceOf(values), policyBody(values, editor.value()));
+      changes.show(changeList(page));
+      return effectOf(page);
+    },
+    submit: async (values, _, effect) => {
       const body = policyBody(values, editor.value());
-      const draft = JSON.stringify([resource, body]);
-      // Request the preview again, because the user may press Enter before the first one has arrived.
-      const accept = () => guard.accept(draft);
-      const warning = draft !== warnedOf && (await warningOf(loadChanges(resource, body), NOT_SAVED, accept));
-      if (!warning) return guard.submit(draft, NOT_SAVED, (query) => (policy ? put : create)(resource + query, body));
-      warnedOf = draft;
-      return warning;
+      if (!policy) await requireAbsent(resourceOf(values));
+      await put(resourceOf(values) + (effect?.consent ?? ""), body);
     },
   });
   const updatePreview = () => {
@@ -104,36 +101,33 @@ const edit = (kind, policy) => {
 
     const values = completeDefinition(editor);
     changes.update(
-      path`${kind.collection}/${vhost}/${name}`,
+      resourceOf({ vhost, name }),
       name && (pattern || policy) && values ? policyBody(formValues(form), values) : null,
       (resource, body) => loadChanges(resource, body).then(changeList),
     );
   };
-  // Clicks add and remove keys.
-  for (const event of ["input", "click"]) form.addEventListener(event, updatePreview);
+  form.addEventListener("input", updatePreview);
   updatePreview();
 };
 
 /** @type {(kind: Kind, policy: Api.Policy) => void} */
 const confirmDeletion = (kind, { vhost, name }) => {
   const resource = path`${kind.collection}/${vhost}/${name}`;
-  const changes = new PolicyPreview("Changes", "");
-  let isWarned = false;
-  const guard = new LossGuard();
+  const assess = async () => {
+    const page = await loadDeletion(resource);
+    const effect = effectOf(page);
+    const list = html`<section class="matches" aria-label="Changes">${changeList(page)}</section>`;
+    return { ...effect, view: [list, effect.view] };
+  };
   openForm({
     title: `Delete ${name}`,
     verb: "Delete",
     danger: true,
-    fields: () => [html`<p>The next matching policy, if any, applies at once.</p>`, changes.element],
-    submit: async () => {
-      // Request the preview again, because the user may press Enter before the first one has arrived.
-      const warning = !isWarned && (await warningOf(loadDeletion(resource), NOT_DELETED, () => guard.accept(resource)));
-      if (!warning) return guard.submit(resource, NOT_DELETED, (query) => remove(resource + query));
-      isWarned = true;
-      return warning;
-    },
+    fields: () => html`<p>The next matching policy, if any, applies at once.</p>`,
+    preview: assess(),
+    assess,
+    submit: (_values, _form, effect) => remove(resource + (effect?.consent ?? "")),
   });
-  changes.update(resource, {}, () => loadDeletion(resource).then(changeList));
 };
 
 /** @type {(kind: Kind) => Column<Api.Policy>[]} */
@@ -146,7 +140,11 @@ const columns = (kind) => [
   numberColumn("Priority", "priority"),
   actionsColumn((policy) =>
     when(hasRole(kind.writer), [
-      button("Edit", () => edit(kind, policy)),
+      editButton(
+        "Edit",
+        () => get(path`${kind.collection}/${policy.vhost}/${policy.name}`),
+        (/** @type {Api.Policy} */ present) => edit(kind, present),
+      ),
       button("Delete", () => confirmDeletion(kind, policy), "danger"),
     ]),
   ),

@@ -68,6 +68,11 @@ export class PolicyPreview {
     } catch (error) {
       view = notice("warn", errorText(error));
     }
-    if (request === this.#latest) render(view ?? note(this.#placeholder), this.element);
+    if (request === this.#latest) this.show(view ?? note(this.#placeholder));
+  }
+
+  /** @param {View} view */
+  show(view) {
+    render(view, this.element);
   }
 }

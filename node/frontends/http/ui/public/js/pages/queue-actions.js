@@ -1,13 +1,16 @@
 // What can be done to a queue and its messages.
 
-import { download, path, put, remove, request } from "../api.js";
-import { confirmButton, deleteButton, openForm } from "../components/dialog.js";
+import { download, get, path, put, remove, request } from "../api.js";
+import { confirmButton, deleteButton, editButton, openForm } from "../components/dialog.js";
 import { button, menu, note, notice, when } from "../components/display.js";
 import { checkbox, input } from "../components/fields.js";
-import { bytes, count } from "../format.js";
+import { bytes, count, counted } from "../format.js";
 import { hasRole } from "../session.js";
 import { navigate } from "../state.js";
+import { html } from "../vendor.js";
+import { assessCounts, assessPurge, assessQueueDeletion } from "./deletions.js";
 import { startJob } from "./jobs.js";
+import { findMessages } from "./message-search.js";
 import { getMessages, peek, publish } from "./messages.js";
 import { changeArguments } from "./queue-arguments.js";
 
@@ -17,13 +20,20 @@ const resourceOf = ({ vhost, name }) => path`queues/${vhost}/${name}`;
 /** Whether consuming removes its messages, and it stores them until then. @param {Api.Queue} queue */
 export const isWorkQueue = ({ type }) => ["classic", "quorum"].includes(type);
 
+/** @param {Api.Queue} counts @returns {Effect} */
+const describeExport = ({ messages = 0, message_bytes: size }) => ({
+  view: html`<p>
+    Downloads ${counted(messages, "message")} with ${bytes(size)} of payload as JSON Lines. They stay where they are. For a
+    large queue use "warren messages export", which shows its progress.
+  </p>`,
+});
+
 /** @param {Api.Queue} queue */
 const exportButton = (queue) =>
   confirmButton(
     "Export",
     queue.name,
-    `Downloads its messages as JSON Lines (now ${count(queue.messages)}, ${bytes(queue.message_bytes)} of payload). ` +
-      'They stay where they are. For a large queue use "warren messages export", which shows its progress.',
+    () => assessCounts(queue, describeExport),
     () => download(`${resourceOf(queue)}/export`, `${queue.name}.jsonl`),
   );
 
@@ -67,14 +77,12 @@ function pauseButton(queue) {
 function destructiveButtons(queue) {
   if (queue.protected_from_deletion) return note("A policy protects it from purging and deletion.");
   const [{ name }, resource] = [queue, resourceOf(queue)];
-  const delayed = queue.messages_delayed ? `, and ${count(queue.messages_delayed)} delayed ones` : "";
-  const purged = `All ready messages are discarded (now ${count(queue.messages_ready)})${delayed}.`;
   return [
     when(isWorkQueue(queue), [
       button("Delete messages", () => startJob(queue, "delete"), "danger"),
-      confirmButton("Purge", name, purged, () => remove(`${resource}/contents`), "danger"),
+      confirmButton("Purge", name, () => assessPurge(queue), () => remove(`${resource}/contents`), "danger"),
     ]),
-    deleteButton(name, `Its bindings and messages are deleted too (now ${count(queue.messages)}).`, resource, "queues"),
+    deleteButton(name, () => assessQueueDeletion(queue), resource, "queues"),
   ];
 }
 
@@ -86,6 +94,7 @@ export const queueActions = (queue, hasDeadLetters) => {
     when(stores, [
       button("Messages", () => navigate("queues", queue.vhost, queue.name, "messages")),
       button("Peek", () => peek(queue)),
+      button("Find", () => findMessages(queue)),
     ]),
     when(isWorkQueue(queue), [
       button("Redrive", () => startJob(queue, "redrive"), hasDeadLetters ? "primary" : undefined),
@@ -96,7 +105,7 @@ export const queueActions = (queue, hasDeadLetters) => {
       when(isWorkQueue(queue), [button("Get", () => getMessages(queue))]),
       when(stores, exportButton(queue)),
       when(stores && hasRole("administrator"), [button("Import", () => importMessages(queue))]),
-      when(stores && !queue.exclusive, [button("Change arguments", () => changeArguments(queue))]),
+      when(stores && !queue.exclusive, editButton("Change arguments", () => get(resourceOf(queue)), changeArguments)),
       destructiveButtons(queue),
     ]),
   ];

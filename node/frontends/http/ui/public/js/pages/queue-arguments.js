@@ -5,7 +5,6 @@ import { confirmButton, openForm } from "../components/dialog.js";
 import { note, notice, pairs, when } from "../components/display.js";
 import { checkbox } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
-import { html } from "../vendor.js";
 import { POLICY_KEYS, queueArguments } from "./queue-settings.js";
 import { settingHelp } from "./setting-help.js";
 
@@ -27,10 +26,16 @@ const difference = (from, to) =>
       .map((key) => [key, to[key] ?? null]),
   );
 
+/** The form has no `--force`: it asks instead. @type {(tone: import("../components/display.js").Tone, lines: string[]) => View} */
+const summaryNotice = (tone, lines) => notice(tone, lines.join("\n").replace(", so it needs --force", ""));
+
 /** @param {Api.Queue} queue */
 export function changeArguments({ vhost, name, type, arguments: declared }) {
   let current = Object.fromEntries(Object.entries(declared).filter(([key]) => key !== "x-queue-type"));
   const editor = new TableEditor("Arguments", current, settingHelp);
+  /** @type {(query: string, wanted: Api.Table) => Promise<Api.ArgumentsOutcome>} */
+  const send = (query, wanted) => patch(path`queues/${vhost}/${name}/arguments` + query, difference(current, wanted));
+
   openForm({
     title: `Change the arguments of ${name}`,
     verb: "Change",
@@ -38,19 +43,21 @@ export function changeArguments({ vhost, name, type, arguments: declared }) {
       note("Messages, bindings and consumers stay. Programs can still declare the previous arguments."),
       editor.view(shortcuts(type)),
       checkbox("dryRun", "Only show the effect (dry run)"),
-      checkbox("force", "Force a change that removes messages, hastens expiry or ends atomic commits"),
     ],
-    submit: async ({ dryRun, force }, form) => {
-      // Clear the checkbox, so that forcing one change does not also force the next edit.
-      const forceBox = /** @type {HTMLInputElement} */ (form.elements.namedItem("force"));
-      forceBox.checked = false;
-
+    assess: async ({ dryRun }) => {
+      const plan = dryRun ? null : await send("?dry_run=true", editor.value());
+      if (!plan?.needs_force) return { view: null };
+      const { dropped, endangered } = plan.impact;
+      const risks = [dropped === null ? "unknown loss" : "loss"];
+      // The last line says that a dry run has changed nothing.
+      const view = summaryNotice("bad", plan.summary.slice(0, -1));
+      return { view, loss: (dropped ?? 0) + endangered, risks, consent: "?force=true" };
+    },
+    submit: async ({ dryRun }, _, effect) => {
       const wanted = editor.value();
-      const resource = `${path`queues/${vhost}/${name}/arguments`}?dry_run=${Boolean(dryRun)}&force=${Boolean(force)}`;
-      /** @type {{summary: string[], needs_force: boolean}} */
-      const outcome = await patch(resource, difference(current, wanted));
+      const outcome = await send(dryRun ? "?dry_run=true" : (effect?.consent ?? ""), wanted);
       if (!dryRun) current = wanted;
-      return notice(outcome.needs_force ? "warn" : "good", ...outcome.summary.map((line) => html`${line}<br />`));
+      return summaryNotice(outcome.needs_force ? "warn" : "good", outcome.summary);
     },
   });
 }

@@ -124,6 +124,9 @@ async function publishersCard({ vhost, name, publishers: total = 0 }) {
   ]);
 }
 
+/** The most consumers that the API lists. */
+const MAX_HOLDERS = 100;
+
 /** @type {Column<Api.Holder>[]} */
 const HOLDER_COLUMNS = [
   { title: "Consumer", key: "consumer_tag", cell: ({ consumer_tag: tag }) => tag ?? "Others, such as basic.get" },
@@ -137,7 +140,9 @@ const HOLDER_COLUMNS = [
 async function holdersCard({ vhost, name }) {
   /** @type {Api.Holder[]} */
   const holders = await get(path`queues/${vhost}/${name}/unacknowledged`);
-  return when(holders.length, card("Unacknowledged messages", table("holders", holders, HOLDER_COLUMNS)));
+  const isCut = holders.filter(({ consumer_tag: tag }) => tag !== null).length === MAX_HOLDERS;
+  const scope = note(when(isCut, `The list names at most ${MAX_HOLDERS} consumers.`));
+  return when(holders.length, card("Unacknowledged messages", [table("holders", holders, HOLDER_COLUMNS), scope]));
 }
 
 /** @type {Column<Api.MessageGroup>[]} */

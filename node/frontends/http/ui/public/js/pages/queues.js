@@ -1,6 +1,6 @@
 // The list of queues and streams.
 
-import { path, put, scoped } from "../api.js";
+import { create, path, scoped } from "../api.js";
 import { numberColumn, optional, rateColumn, textColumn, VHOST, wide } from "../components/columns.js";
 import { openForm } from "../components/dialog.js";
 import { badge, button, features, heading, part, queueLink, stateBadge, when } from "../components/display.js";
@@ -91,7 +91,7 @@ export function addQueue(initialType = "") {
       editor.view(queueArguments(type)),
     ],
     submit: ({ vhost, name, type, durable, autoDelete }) =>
-      put(path`queues/${vhost}/${name}`, {
+      create(path`queues/${vhost}/${name}`, {
         durable: type !== "classic" || Boolean(durable),
         auto_delete: Boolean(autoDelete),
         arguments: { ...(type && { "x-queue-type": type }), ...editor.value() },

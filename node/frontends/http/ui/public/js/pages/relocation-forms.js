@@ -46,21 +46,28 @@ function openWithDryRun(title, fields, propose) {
     fields,
     submit: async (values, form) => {
       const { verb, subject, effect, resource, body, danger } = await propose(values);
-      /** @type {Api.RelocationPlan} */
-      const plan = await post(resource, { ...body, dry_run: true });
+      /** @returns {Promise<Effect>} */
+      const assess = async () => {
+        /** @type {Api.RelocationPlan} */
+        const { moves, warnings } = await post(resource, { ...body, dry_run: true });
+        // Exclusive queues come and go with their clients, whom the node disconnects in any case.
+        const risks = warnings.filter((warning) => !warning.startsWith("exclusive "));
+        return { view: [plannedMoves(moves), effect, warningsNotice(warnings)], risks };
+      };
+      const plan = await assess();
       // The user may have cancelled while the node was planning.
       if (!form.isConnected) return;
 
-      const confirmation = openForm({
+      openForm({
         title: `${verb} ${subject}`,
         verb,
         danger,
         outcome: "started",
-        fields: () => [plannedMoves(plan.moves), effect, warningsNotice(plan.warnings)],
+        fields: () => null,
+        preview: Promise.resolve(plan),
+        assess,
         submit: async () => follow(await post(resource, body)),
       });
-      // The new button may appear under the pointer, and a double click on "Show plan" must not confirm the plan.
-      confirmation.addEventListener("click", (event) => event.detail > 1 && event.preventDefault());
     },
   });
 }

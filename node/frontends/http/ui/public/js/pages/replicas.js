@@ -20,7 +20,12 @@ function addReplica(resource) {
     title: "Add replica",
     verb: "Add",
     fields: () => input("node", "Node", { required: true, hint: "A cluster member, as NAME@HOST." }),
-    submit: ({ node }) => post(`${resource}/replicas/add`, { node }),
+    submit: async ({ node }) => {
+      /** @type {Api.Member[]} */
+      const members = await get(`${resource}/status`);
+      if (members.some((member) => member["Node Name"] === node)) throw new Error("This node has a replica already.");
+      await post(`${resource}/replicas/add`, { node });
+    },
   });
 }
 

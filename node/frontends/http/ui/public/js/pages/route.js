@@ -34,6 +34,7 @@ export const explainRoute = (vhost, exchange, routingKey = "") => {
   const form = openForm({
     title: `Explain a route from ${exchange}`,
     verb: "Explain",
+    readOnly: true,
     fields: () => [input("key", "Routing key", { value: routingKey }), headers.view({})],
     submit: async ({ key }) => {
       /** @type {Api.RouteExplanation} */

@@ -117,6 +117,6 @@ export const shovelsPage = async () => [
   ),
   await Promise.all([
     statusCard(),
-    parametersCard("Definitions", "shovel", "The shovel stops. Unacknowledged messages stay at the source."),
+    parametersCard("Definitions", "shovel", "The shovel stops. Unacknowledged messages stay at the source.", SETTINGS),
   ]),
 ];

@@ -20,14 +20,36 @@ import {
 } from "../components/display.js";
 import { checkbox, input } from "../components/fields.js";
 import { table } from "../components/table.js";
-import { bytes, count, dateTime } from "../format.js";
+import { bytes, count, counted, dateTime } from "../format.js";
 import { hasRole } from "../session.js";
 
 /** @param {string | null} time */
 const shown = (time) => time && dateTime(Date.parse(time));
 
-/** @param {Api.Standby} status */
-function promote({ remote_links }) {
+/** @returns {Promise<Effect>} */
+async function assessPromotion() {
+  /** @type {Api.Standby} */
+  const status = await get("standby");
+  if (status.state === "primary") throw new Error("This cluster is no longer a standby.");
+
+  const { complete_until: until, lag_seconds: lag, uncovered_queue_count: uncovered, remote_links: links } = status;
+  const copy = until ? `Nothing is missing up to ${shown(until)}.` : "There is no complete copy yet.";
+  const warnings = [
+    ...(uncovered ? [`The messages of ${counted(uncovered, "classic queue")} without mirrors are not copied.`] : []),
+    ...links.map((link) => `Except in a drill, the ${link} will move live messages.`),
+  ];
+  return {
+    view: [
+      notice("", `The copy is ${lag.toFixed(1)} s behind, and its state is ${status.state}. ${copy}`),
+      warnings.map((warning) => notice("warn", warning)),
+    ],
+    // The standby cannot count the messages that have not arrived, so the lag stands for them. A healthy one has some.
+    loss: lag + 1,
+    risks: warnings,
+  };
+}
+
+function promote() {
   const hint = "Only for a planned promotion, if the primary does not reach this node at its host name and port.";
   openForm({
     title: "Promote this standby",
@@ -39,8 +61,9 @@ function promote({ remote_links }) {
       checkbox("drill", "Drill: keep static shovels and links to other brokers off; it cannot be planned", false),
       input("url", "This cluster's URL", { hint }),
       notice("warn", "An unplanned promotion loses what has not arrived, and does not stop the primary from serving."),
-      ...remote_links.map((link) => notice("warn", `Except in a drill, the ${link} will move live messages.`)),
     ],
+    preview: assessPromotion(),
+    assess: assessPromotion,
     submit: async ({ planned, accept, drill, url }) => {
       const options = { planned: Boolean(planned), accept_uncovered: Boolean(accept), drill: Boolean(drill) };
       /** @type {Api.Promotion} */
@@ -70,6 +93,7 @@ const uncovered = ({ uncovered_queues, uncovered_queue_count, uncovered_vhosts }
     }),
     when(uncovered_queue_count, [
       table("uncovered", uncovered_queues, QUEUE_COLUMNS),
+      note(when(uncovered_queue_count > uncovered_queues.length, `These are the first ${uncovered_queues.length}.`)),
       note("To copy their messages, give them a mirroring policy on the primary, or convert them to quorum queues."),
     ]),
   ]);
@@ -94,7 +118,7 @@ export const standbyPage = async () => {
       `Follows ${status.upstream.join(", ")}`,
       when(
         hasRole("administrator"),
-        button("Promote", () => promote(status), "danger"),
+        button("Promote", promote, "danger"),
       ),
     ),
     when(status.error, notice("warn", status.error)),

@@ -1,7 +1,7 @@
 // Users of the internal database.
 
 import { create, get, getCached, path, put } from "../api.js";
-import { deleteButton, openForm } from "../components/dialog.js";
+import { deleteButton, editButton, openForm } from "../components/dialog.js";
 import { badge, button, heading, link, when } from "../components/display.js";
 import { checkbox, inline, input, nameField } from "../components/fields.js";
 import { pagedTable } from "../components/table.js";
@@ -44,7 +44,7 @@ const credentials = ({ password, repeated, passwordless }) => {
 
 /** @param {Api.User} [user] */
 function editUser(user) {
-  const secret = { type: "password", autocomplete: "new-password", required: !user };
+  const secret = { type: "password", autocomplete: "new-password", required: !user?.password_hash };
   openForm({
     title: user ? "Edit user" : "Add user",
     verb: "Save",
@@ -54,11 +54,11 @@ function editUser(user) {
         value: user?.tags.join(", "),
         hint: "Comma-separated. This UI needs management, policymaker, monitoring or administrator.",
       }),
-      checkbox("passwordless", "No password, as for a login by certificate"),
+      checkbox("passwordless", "No password, as for a login by certificate", user && !user.password_hash),
       when(
         !passwordless,
         inline(
-          input("password", "Password", { ...secret, hint: user && "Leave empty to keep it." }),
+          input("password", "Password", { ...secret, hint: user?.password_hash && "Leave empty to keep it." }),
           input("repeated", "Repeat password", secret),
         ),
       ),
@@ -87,7 +87,7 @@ export const userPage = async (name) => {
     heading(
       name,
       ["User ", tagBadges(user)],
-      button("Edit user", () => editUser(user)),
+      editButton("Edit user", () => get(resource), editUser),
       deleteButton(name, "The user's connections are closed.", resource, "users"),
     ),
     permissions,

@@ -3,13 +3,14 @@
 import { create, get, path, post, put, remove } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { numberColumn, rateColumn } from "../components/columns.js";
-import { confirmButton, openForm } from "../components/dialog.js";
-import { badge, button, heading, link, note, notice, sideBySide, when } from "../components/display.js";
+import { confirmButton, editButton, openForm } from "../components/dialog.js";
+import { badge, button, heading, link, note, sideBySide, when } from "../components/display.js";
 import { checkbox, inline, input, nameField, select } from "../components/fields.js";
 import { pagedTable } from "../components/table.js";
 import { bytes } from "../format.js";
 import { invalidateSession } from "../session.js";
 import { navigate } from "../state.js";
+import { assessVhostDeletion } from "./deletions.js";
 import { permissionCards } from "./permissions.js";
 import { QUEUE_TYPES } from "./queue-settings.js";
 
@@ -54,6 +55,8 @@ const COLUMNS = [
 
 /** @param {Api.Vhost} [vhost] */
 function editVhost(vhost) {
+  /** @type {import("../components/fields.js").Choices} */
+  const types = vhost ? QUEUE_TYPES : [["", "As configured"], ...QUEUE_TYPES];
   openForm({
     title: vhost ? "Edit virtual host" : "Add virtual host",
     verb: "Save",
@@ -62,7 +65,7 @@ function editVhost(vhost) {
       input("description", "Description", { value: vhost?.description }),
       inline(
         input("tags", "Tags", { value: vhost?.tags?.join(", "), hint: "Comma-separated." }),
-        select("type", "Default queue type", [["", vhost ? "Unchanged" : "As configured"], ...QUEUE_TYPES], ""),
+        select("type", "Default queue type", types, vhost?.default_queue_type ?? ""),
       ),
       checkbox("tracing", "Trace messages to amq.rabbitmq.trace", vhost?.tracing),
     ],
@@ -84,10 +87,9 @@ function deleteVhost(name) {
     title: `Delete ${name}`,
     verb: "Delete",
     danger: true,
-    fields: () => [
-      notice("warn", "All its queues, messages, exchanges and policies are deleted."),
-      input("typed", "Type its name to confirm", { required: true }),
-    ],
+    fields: () => input("typed", "Type its name to confirm", { required: true }),
+    preview: assessVhostDeletion(name),
+    assess: () => assessVhostDeletion(name),
     submit: async ({ typed }) => {
       if (typed !== name) throw new Error("The name does not match.");
       await remove(path`vhosts/${name}`);
@@ -127,7 +129,7 @@ export const vhostPage = async (name) => {
     heading(
       name,
       [vhost.description || "Virtual host", " ", badges(vhost)],
-      button("Edit virtual host", () => editVhost(vhost)),
+      editButton("Edit virtual host", () => get(resource), editVhost),
       deletionButtons(vhost),
     ),
     sideBySide(charts.card("depth", vhost), charts.card("rates", vhost.message_stats)),
