@@ -26,6 +26,7 @@ const SUITES = {
     ...require('./web_ui/schedule'),
     ...require('./web_ui/confirmations'),
     ...require('./web_ui/exactness'),
+    ...require('./web_ui/editing'),
     ...require('./web_ui/ids'),
     ...require('./web_ui/standby'),
   },

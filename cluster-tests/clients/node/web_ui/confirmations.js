@@ -125,6 +125,7 @@ module.exports = {
       policies: [{ vhost: '/', name: 'ten', pattern: '^stocked$', definition: { 'max-length': 10 } }],
       bindings: [{ vhost: '/', source: 'amq.direct', destination: MARKUP, destination_type: 'queue', routing_key: '' }],
     });
+    await ui.sees('Existing queues and exchanges stay as they are', ui.dialog);
     await ui.submit('stocked in /: Would drop 10 of');
     await ui.sees('would skip 1 object', ui.dialog);
     await fill(channel, 'stocked', bodies(180));

@@ -182,3 +182,14 @@ export const create = async (resource, body) => {
   await requireAbsent(resource);
   await put(resource, body);
 };
+
+/** @param {string} resource */
+export async function requirePresent(resource) {
+  if (!(await find(resource))) throw new Error("It has been deleted meanwhile. Nothing was changed.");
+}
+
+/** A PUT that does not bring back a deleted object. @type {(resource: string, body: object) => Promise<void>} */
+export const replace = async (resource, body) => {
+  await requirePresent(resource);
+  await put(resource, body);
+};

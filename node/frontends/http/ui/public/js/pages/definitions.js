@@ -62,7 +62,9 @@ const upload = async (form, query) => {
 };
 
 export function importDefinitions() {
-  const hint = "Users, permissions, policies and parameters of the same name are overwritten.";
+  const hint =
+    "Users, permissions, policies and parameters of the same name are overwritten. " +
+    "Existing queues and exchanges stay as they are, even if the file describes them differently.";
   openForm({
     title: "Import definitions",
     verb: "Import",

@@ -26,11 +26,11 @@ const ACTIONS = {
 const jobsPath = ({ vhost, name }) => path`queues/${vhost}/${name}/jobs`;
 
 /** @type {(queue: Api.Named, action: Api.Job["action"], values: Record<string, string>) => Promise<Effect>} */
-const assessJob = (queue, action, { count: limit, dryRun }) =>
+const assessJob = (queue, action, { count: limit, message_id: id, dryRun }) =>
   assessCounts(queue, ({ messages_ready: ready = 0, messages_delayed: delayed = 0 }) => ({
     view: notice("", `The queue has ${counted(ready + delayed, "waiting message")}.`),
-    // Only the job itself can tell how many match its conditions.
-    loss: action === "delete" && !dryRun ? Math.min(ready + delayed, Number(limit || Infinity)) : 0,
+    // Only the job itself can tell how many match its conditions. Other arrivals add nothing to the loss of one ID.
+    loss: action === "delete" && !dryRun && !id ? Math.min(ready + delayed, Number(limit || Infinity)) : 0,
   }));
 
 /** @type {(queue: Api.Named, action: Api.Job["action"], initial?: Record<string, string>) => void} */

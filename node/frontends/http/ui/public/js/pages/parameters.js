@@ -1,9 +1,9 @@
 // The runtime parameters that define shovels and federation upstreams.
 
-import { find, get, path, put, scoped } from "../api.js";
+import { find, get, path, replace, scoped } from "../api.js";
 import { actionsColumn, textColumn, VHOST } from "../components/columns.js";
 import { deleteButton, editButton, openForm } from "../components/dialog.js";
-import { card, note, pairs } from "../components/display.js";
+import { card, note, notice, pairs } from "../components/display.js";
 import { input, select } from "../components/fields.js";
 import { TableEditor } from "../components/table-editor.js";
 import { table } from "../components/table.js";
@@ -21,6 +21,9 @@ export const ackModeField = () => select("ackMode", "Acknowledge", ACK_MODES, "o
 /** @param {string} key */
 const isUriKey = (key) => key.endsWith("uri");
 
+/** A URI without a host means this cluster. @param {unknown} uri */
+const isLocal = (uri) => /^\w+:\/\/(\/|$)/.test(redactUri(uri));
+
 /** One URI, or a list of alternatives. @param {string} text */
 export function parseUris(text) {
   const uris = text.trim().split(/\s+/);
@@ -34,24 +37,56 @@ export function parseUris(text) {
  */
 function initialUris(value) {
   const uris = [value].flat().map(redactUri);
-  return hasRole("administrator") || uris.every((uri) => /^\w+:\/\/(\/|$)/.test(uri)) ? uris.join(" ") : "";
+  return hasRole("administrator") || uris.every(isLocal) ? uris.join(" ") : "";
 }
+
+/** What a field's text stands for. Each URI that is left as it was shown keeps its hidden parts. @type {(text: string, stored: unknown) => unknown} */
+const editedUris = (text, stored) => {
+  if (text === initialUris(stored)) return stored;
+  const unused = [stored].flat();
+  const uris = [parseUris(text)].flat().map((uri) => {
+    const at = unused.findIndex((old) => redactUri(old) === uri);
+    return at < 0 ? uri : unused.splice(at, 1)[0];
+  });
+  return uris.length === 1 ? uris[0] : uris;
+};
+
+/** @param {unknown} uri */
+const hasCredentials = (uri) => String(uri).includes("@");
+
+/** Whether a URI without credentials takes the place of one that has some, or may have. @type {(edited: unknown, stored: unknown) => boolean} */
+const dropsCredentials = (edited, stored) => {
+  const before = [stored].flat();
+  const bare = [edited].flat().filter((uri) => !isLocal(uri) && !hasCredentials(uri));
+  if (!hasRole("administrator")) return bare.length > 0;
+  return before.some(hasCredentials) && bare.some((uri) => !before.includes(uri));
+};
+
+const hiddenPartsNote = () =>
+  hasRole("administrator")
+    ? note("The credentials and options of a URI are hidden. If you change the URI, enter them again.")
+    : notice("warn", "Saving removes the hidden credentials and options of every URI, unless you enter them again.");
 
 /** @type {(resource: string, parameter: Api.Parameter, shortcuts: Record<string, string>) => void} */
 const edit = (resource, { name, value }, shortcuts) => {
   const uriKeys = Object.keys(value).filter(isUriKey).sort().reverse();
   const editor = new TableEditor("Settings", Object.fromEntries(Object.entries(value).filter(([key]) => !isUriKey(key))));
+  /** @param {string} key */
+  const uriField = (key) => {
+    const text = initialUris(value[key]);
+    return input(key, key, { value: text, required: true, hint: text ? undefined : `Now: ${redactUris(value[key])}` });
+  };
   openForm({
     title: `Edit ${name}`,
     verb: "Save",
-    fields: () => [
-      uriKeys.map((key) => input(key, key, { value: initialUris(value[key]), required: true })),
-      note("The credentials and options of a URI are hidden. If you change the URI, enter them again."),
-      editor.view(shortcuts),
-    ],
+    fields: () => [uriKeys.map(uriField), hiddenPartsNote(), editor.view(shortcuts)],
+    assess: async (texts) => {
+      const risks = uriKeys.filter((key) => dropsCredentials(editedUris(texts[key], value[key]), value[key]));
+      return { view: risks.map((key) => notice("bad", `The new ${key} has no user name and password.`)), risks };
+    },
     submit: (texts) => {
-      const uris = uriKeys.map((key) => [key, texts[key] === initialUris(value[key]) ? value[key] : parseUris(texts[key])]);
-      return put(resource, { value: { ...Object.fromEntries(uris), ...editor.value() } });
+      const uris = uriKeys.map((key) => [key, editedUris(texts[key], value[key])]);
+      return replace(resource, { value: { ...Object.fromEntries(uris), ...editor.value() } });
     },
   });
 };

@@ -1,6 +1,6 @@
 // Policies and operator policies.
 
-import { get, path, put, remove, requireAbsent, scoped } from "../api.js";
+import { get, path, put, remove, requireAbsent, requirePresent, scoped } from "../api.js";
 import { actionsColumn, numberColumn, pairsColumn, textColumn, VHOST } from "../components/columns.js";
 import { editButton, openForm } from "../components/dialog.js";
 import { button, card, code, heading, when } from "../components/display.js";
@@ -62,6 +62,11 @@ const edit = (kind, policy) => {
   const changes = new PolicyPreview("Changes", "What would change appears here once the form is complete.");
   /** @param {Record<string, string>} values */
   const resourceOf = ({ vhost, name }) => path`${kind.collection}/${vhost}/${name}`;
+  /** The plan for a name that is taken would be that of replacing its policy. @type {typeof loadChanges} */
+  const plan = async (resource, body) => {
+    await (policy ? requirePresent : requireAbsent)(resource);
+    return loadChanges(resource, body);
+  };
   const target = policy?.["apply-to"] ?? kind.targets[0];
   const form = openForm({
     title: `${policy ? "Edit" : "Add"} ${kind.noun}`,
@@ -82,7 +87,7 @@ const edit = (kind, policy) => {
       changes.element,
     ],
     assess: async (values) => {
-      const page = await loadChanges(resourceOf(values), policyBody(values, editor.value()));
+      const page = await plan(resourceOf(values), policyBody(values, editor.value()));
       changes.show(changeList(page));
       return effectOf(page);
     },
@@ -103,7 +108,7 @@ const edit = (kind, policy) => {
     changes.update(
       resourceOf({ vhost, name }),
       name && (pattern || policy) && values ? policyBody(formValues(form), values) : null,
-      (resource, body) => loadChanges(resource, body).then(changeList),
+      (resource, body) => plan(resource, body).then(changeList),
     );
   };
   form.addEventListener("input", updatePreview);

@@ -1,11 +1,11 @@
 // Users of the internal database.
 
-import { create, get, getCached, path, put } from "../api.js";
+import { create, get, getCached, path, replace } from "../api.js";
 import { deleteButton, editButton, openForm } from "../components/dialog.js";
 import { badge, button, heading, link, when } from "../components/display.js";
 import { checkbox, inline, input, nameField } from "../components/fields.js";
 import { pagedTable } from "../components/table.js";
-import { invalidateSession } from "../session.js";
+import { invalidateSession, session } from "../session.js";
 import { navigate } from "../state.js";
 import { permissionCards } from "./permissions.js";
 
@@ -65,7 +65,7 @@ function editUser(user) {
     ],
     submit: async (values) => {
       const resource = path`users/${values.name}`;
-      await (user ? put : create)(resource, { tags: values.tags, ...credentials(values) });
+      await (user ? replace : create)(resource, { tags: values.tags, ...credentials(values) });
       invalidateSession();
       navigate("users", values.name);
     },
@@ -83,12 +83,13 @@ export const userPage = async (name) => {
   const resource = path`users/${name}`;
   /** @type {[Api.User, View]} */
   const [user, permissions] = await Promise.all([get(resource), permissionCards(resource, { user: name })]);
+  const own = name === session.user?.name ? "You are logged in as this user, and will lose your access. " : "";
   return [
     heading(
       name,
       ["User ", tagBadges(user)],
       editButton("Edit user", () => get(resource), editUser),
-      deleteButton(name, "The user's connections are closed.", resource, "users"),
+      deleteButton(name, `${own}The user's connections are closed.`, resource, "users"),
     ),
     permissions,
   ];

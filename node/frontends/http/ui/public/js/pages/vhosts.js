@@ -1,6 +1,6 @@
 // Virtual hosts.
 
-import { create, get, path, post, put, remove } from "../api.js";
+import { create, get, path, post, remove, replace } from "../api.js";
 import { Charts } from "../components/charts.js";
 import { numberColumn, rateColumn } from "../components/columns.js";
 import { confirmButton, editButton, openForm } from "../components/dialog.js";
@@ -70,7 +70,7 @@ function editVhost(vhost) {
       checkbox("tracing", "Trace messages to amq.rabbitmq.trace", vhost?.tracing),
     ],
     submit: async ({ name, description, tags, type, tracing }) => {
-      await (vhost ? put : create)(path`vhosts/${name}`, {
+      await (vhost ? replace : create)(path`vhosts/${name}`, {
         description,
         tags,
         default_queue_type: type,
