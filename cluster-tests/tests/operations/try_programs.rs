@@ -59,6 +59,17 @@ fn a_worker_that_finishes_its_backlog_passes() {
 }
 
 #[test]
+fn a_worker_that_acknowledges_in_batches_passes() {
+    passes(PIKA, "acknowledges_in_batches", "close");
+}
+
+#[test]
+fn a_report_names_acknowledgements_that_were_too_rare_to_judge() {
+    let doubts = passes(PIKA, "only_collects_jobs", "close");
+    assert!(doubts.contains("too rarely seen acknowledging messages from `jobs`"), "{doubts}");
+}
+
+#[test]
 fn a_program_whose_import_ends_by_itself_passes() {
     passes(PIKA, "ends_its_import", "close");
 }
@@ -92,6 +103,11 @@ fn an_amqplib_worker_that_subscribes_again_after_a_cancel_passes() {
 #[test]
 fn a_worker_that_acknowledges_on_its_old_channel_fails() {
     fails(PIKA, "acknowledges_on_its_old_channel", "close", "acknowledging messages from `jobs` within 10 s");
+}
+
+#[test]
+fn a_worker_that_never_finishes_another_batch_fails() {
+    fails(PIKA, "never_finishes_another_batch", "close", "acknowledging messages from `jobs`");
 }
 
 #[test]

@@ -13,6 +13,8 @@ import pika
 
 STARTED = time.monotonic()
 PACE = 0.2
+# Longer than the drill needs to see that a program with faster work has settled.
+BATCH_SECONDS = 7
 
 
 def connect():
@@ -39,6 +41,19 @@ def work_on_own_jobs(channel, handle):
     channel.basic_consume("jobs", handle)
     for _ in ticks(channel):
         channel.basic_publish("", "jobs", b"job")
+
+
+def work_in_batches(channel, acknowledges):
+    tags = []
+    channel.queue_declare("jobs", durable=True)
+    channel.basic_consume("jobs", lambda channel, method, properties, body: tags.append(method.delivery_tag))
+    began = time.monotonic()
+    for _ in ticks(channel):
+        channel.basic_publish("", "jobs", b"job")
+        if acknowledges and tags and time.monotonic() >= began + BATCH_SECONDS:
+            channel.basic_ack(tags[-1], multiple=True)
+            tags.clear()
+            began = time.monotonic()
 
 
 def follow_prices(channel, key):
@@ -98,6 +113,10 @@ def finishes_its_backlog(channel, is_back):
     channel.start_consuming()
 
 
+def acknowledges_in_batches(channel, is_back):
+    work_in_batches(channel, acknowledges=True)
+
+
 def ends_its_import(channel, is_back):
     """For its first seconds it also fills and reads a second queue."""
     for queue in "jobs", "import":
@@ -124,6 +143,10 @@ def acknowledges_on_its_old_channel(channel, is_back):
 
     first.setdefault("channel", channel)
     work_on_own_jobs(channel, handle)
+
+
+def never_finishes_another_batch(channel, is_back):
+    work_in_batches(channel, acknowledges=not is_back)
 
 
 def requeues_every_job(channel, is_back):
@@ -171,6 +194,10 @@ def gives_up_once_it_is_back(channel, is_back):
     channel.queue_declare("jobs", durable=True)
     channel.basic_consume("jobs", acknowledge)
     channel.start_consuming()
+
+
+def only_collects_jobs(channel, is_back):
+    work_in_batches(channel, acknowledges=False)
 
 
 def only_holds_a_connection(channel, is_back):

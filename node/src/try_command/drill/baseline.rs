@@ -11,6 +11,9 @@ use super::recording::{Activity, Connection, Consumer, Name, Queue, Sample};
 pub const WINDOW: f64 = 5.0;
 /// Seconds after which a program that keeps changing, or does nothing, is taken as it is.
 pub const MAX_SETTLING: f64 = 15.0;
+/// The same for a program with [slow work](Baseline::slow_work). Three rounds fit in only if they are at most
+/// [`MAX_SETTLING`] apart, which is the longest pause that a [control](super::control) run allows.
+const MAX_SLOW_SETTLING: f64 = 2.0 * MAX_SETTLING;
 /// An activity is steady once it shows in this many samples, over this many seconds.
 const STEADY_SAMPLES: usize = 3;
 const STEADY_SPAN: f64 = 3.0;
@@ -23,6 +26,9 @@ pub struct Baseline {
     pub activities: BTreeMap<Activity, f64>,
     /// The queues of those consumers and activities, with the bindings that have lasted.
     pub queues: BTreeMap<Name, Queue>,
+    /// The acknowledgements and polls that are not steady although their queues' messages are, as with a worker that
+    /// takes its messages in batches. They are not expected again.
+    pub slow_work: BTreeSet<Activity>,
 }
 
 impl Baseline {
@@ -49,7 +55,25 @@ impl Baseline {
         let used: BTreeSet<&Name> = consumed.chain(activities.keys().filter_map(Activity::queue)).collect();
         let queues = used.into_iter().filter_map(|name| last.queue(name));
         let queues = queues.map(|queue| (queue.name.clone(), with_lasting_bindings(queue, samples))).collect();
-        Baseline { connections, consumers, activities, queues }
+
+        let has_backlog = |queue: &Name| window(samples).any(|sample| sample.has_messages_in(queue));
+        let is_acknowledged = |queue: &Name| consumers.iter().any(|of| of.queue == *queue && of.acknowledges);
+        let follow_up = |activity: &Activity| match activity {
+            Activity::Receiving(queue) if is_acknowledged(queue) && has_backlog(queue) => {
+                Some(Activity::Acknowledging(queue.clone()))
+            }
+            Activity::Routing(queue) => {
+                Some(Activity::Polling(queue.clone())).filter(|polling| !times_of(polling, samples).is_empty())
+            }
+            _ => None,
+        };
+        let slow_work = activities.keys().filter_map(follow_up).filter(|work| !activities.contains_key(work)).collect();
+        Baseline { connections, consumers, activities, queues, slow_work }
+    }
+
+    /// The longest pause of any steady activity, in seconds.
+    pub fn slowest_pace(&self) -> f64 {
+        self.activities.values().copied().fold(0.0, f64::max)
     }
 
     /// A consumer of the queue, and their number.
@@ -83,6 +107,10 @@ pub fn is_settled(samples: &[Sample]) -> bool {
         return false;
     };
     let baseline = Baseline::of(samples);
+    if !baseline.slow_work.is_empty() {
+        return last.at - first.at >= MAX_SLOW_SETTLING;
+    }
+
     let is_unchanged = |sample: &Sample| sample.connections == last.connections && sample.consumers == last.consumers;
     let is_steady = baseline.has_work()
         && window(samples).all(is_unchanged)

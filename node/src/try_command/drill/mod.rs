@@ -255,8 +255,9 @@ impl Drill<'_> {
         let backoff = Duration::from_secs_f64(now - began_at).min(MAX_BACKOFF);
         self.recording.ended_at = now;
 
-        let timeout =
-            Duration::from_secs(self.options.timeout.into()) + backoff + Duration::from_secs_f64(verdict::HOLD);
+        // Work counts as resumed once it has been seen twice, which takes a slow worker two of its rounds.
+        let proof = verdict::HOLD.max(2.0 * Baseline::of(&self.recording.before).slowest_pace());
+        let timeout = Duration::from_secs(self.options.timeout.into()) + backoff + Duration::from_secs_f64(proof);
         self.watch(timeout, |drill| drill.program.has_ended() || verdict::has_recovered(&drill.recording)).await?;
         self.recording.exit = self.program.exit.map(program::ending);
         let verdict = verdict::judge(fault, &self.recording);

@@ -186,14 +186,18 @@ impl Report {
         let mut lines = Vec::new();
         let mut lost_idle = Vec::new();
         let mut quiet = BTreeSet::new();
+        let mut slow = BTreeSet::new();
         for (fault, verdict) in self.verdicts() {
             match verdict {
                 Verdict::Unjudged(doubt) => lines.push(format!("{fault}: {}", wording::doubt(*doubt))),
-                Verdict::Recovered { idle_connections_lost, quiet_queues, .. } => {
+                Verdict::Recovered { idle_connections_lost, quiet_queues, slow_work, .. } => {
                     lost_idle.extend((*idle_connections_lost > 0).then(|| fault.to_string()));
                     // Temporary queues have new names after each fault, so name those of one fault only.
                     if quiet.is_empty() {
                         quiet.clone_from(quiet_queues);
+                    }
+                    if slow.is_empty() {
+                        slow.clone_from(slow_work);
                     }
                 }
                 Verdict::Failed(_) => {}
@@ -201,6 +205,9 @@ impl Report {
         }
         if !quiet.is_empty() {
             lines.push(wording::only_subscribed(&quiet));
+        }
+        if !slow.is_empty() {
+            lines.push(wording::too_rare(&slow));
         }
         if !lost_idle.is_empty() {
             lines.push(wording::idle_connections(&wording::list(lost_idle)));

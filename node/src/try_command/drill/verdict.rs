@@ -25,6 +25,8 @@ pub enum Verdict {
         idle_connections_lost: usize,
         /// The queues whose consumers got no steady deliveries, so that only their subscriptions were judged.
         quiet_queues: BTreeSet<Name>,
+        /// The acknowledgements and polls that were too rare to be judged.
+        slow_work: BTreeSet<Activity>,
     },
     Failed(Vec<Problem>),
     Unjudged(Doubt),
@@ -199,6 +201,7 @@ fn recovered(baseline: &Baseline, before: &[Sample], after: &[Sample]) -> Verdic
     let is_quiet = |queue: &Name| !baseline.activities.contains_key(&Activity::Receiving(queue.clone()));
     Verdict::Recovered {
         quiet_queues: baseline.consumers.iter().map(|consumer| consumer.queue.clone()).filter(is_quiet).collect(),
+        slow_work: baseline.slow_work.clone(),
         interruption: outage.max(pause),
         idle_connections_lost: baseline.connections.len().saturating_sub(connections),
     }

@@ -118,6 +118,14 @@ pub fn only_subscribed(queues: &BTreeSet<Name>) -> String {
     format!("No messages came steadily from {}, so only the subscription was seen.", names_of(queues, quoted))
 }
 
+pub fn too_rare(work: &BTreeSet<Activity>) -> String {
+    let mut items: Vec<String> = work.iter().take(MAX_NAMES).map(activity).collect();
+    if work.len() > MAX_NAMES {
+        items.push(format!("{} more", work.len() - MAX_NAMES));
+    }
+    format!("The program was too rarely seen {}, so that work was not judged.", list(items))
+}
+
 pub fn idle_connections(faults: &str) -> String {
     format!("{faults}: A connection did not come back. It may have been idle, or shared its work with another.")
 }
