@@ -84,6 +84,31 @@ fn a_lower_limit_needs_force_by_every_way() {
 }
 
 #[test]
+fn a_loss_is_found_among_many_empty_queues() {
+    let cluster = Cluster::shared(1);
+    let node = &cluster[0];
+    let queue = |name: String| json!({"vhost": "/", "name": name, "durable": true, "arguments": {}});
+    let file = cluster.directory().join("empty.json");
+    let queues: Vec<Value> = (0..300).map(|number| queue(format!("empty-{number}"))).collect();
+    std::fs::write(&file, json!({ "queues": queues }).to_string()).unwrap();
+    node.ctl_ok(&["import_definitions", file.to_str().unwrap()]);
+    fill(node, "orders", "classic", 10);
+
+    // The empty target of the dead letters gets the limit too, and has no room for six of them.
+    let with_target = r#"{"max-length": 4, "dead-letter-exchange": "", "dead-letter-routing-key": "empty-0"}"#;
+    assert_refused(node, &["set_policy", "cap", ".", r#"{"max-length": 4}"#], &["'orders' in vhost '/': Would drop 6"]);
+    let [dry, real] =
+        [&["--dry-run"][..], &[]].map(|option| node.ctl(&[&["set_policy", "cap", ".", with_target], option].concat()));
+    assert!(!real.status.success(), "{real:?}");
+    let refusal = String::from_utf8_lossy(&real.stderr);
+    let loss = refusal.lines().find(|line| line.contains("'orders'")).unwrap();
+    assert!(String::from_utf8_lossy(&dry.stderr).contains(loss), "{dry:?} {real:?}");
+
+    node.ctl_ok(&["set_policy", "cap", ".", r#"{"max-length": 10}"#]);
+    assert_eq!(depth(node, "orders"), 10);
+}
+
+#[test]
 fn only_its_own_policy_ends_a_federation_link_unforced() {
     let cluster = Cluster::shared(1);
     let node = &cluster[0];

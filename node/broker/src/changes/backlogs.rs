@@ -39,15 +39,22 @@ impl Broker {
     /// Returns the backlog of each queue in `groups` that answers. It includes every message that the queue had
     /// accepted when this call began.
     pub(super) async fn backlogs(&self, groups: &[GroupId]) -> Backlogs {
-        let mut found = Backlogs::with_capacity_and_hasher(groups.len(), Default::default());
-        if groups.len() > MAX_ALWAYS_CONFIRMED {
-            let replies = join_all(groups.chunks(BATCH).map(|batch| self.ask_every_node(batch))).await;
-            replies.into_iter().flatten().flatten().for_each(|reply| keep_larger(&mut found, reply));
-        }
-
+        let mut found = self.backlogs_of_many(groups).await;
         let missing: Vec<GroupId> = groups.iter().copied().filter(|group| !found.contains_key(group)).collect();
         for batch in missing.chunks(BATCH) {
             let _ = tokio::time::timeout(BATCH_TIMEOUT, self.read_batch(batch, &mut found)).await;
+        }
+        found
+    }
+
+    /// The part of [`backlogs`](Self::backlogs) that wakes no queue and waits for no election. It finds none for a few
+    /// queues, or while a node is away.
+    pub(super) async fn backlogs_of_many(&self, groups: &[GroupId]) -> Backlogs {
+        let mut found = Backlogs::default();
+        if groups.len() > MAX_ALWAYS_CONFIRMED {
+            found.reserve(groups.len());
+            let replies = join_all(groups.chunks(BATCH).map(|batch| self.ask_every_node(batch))).await;
+            replies.into_iter().flatten().flatten().for_each(|reply| keep_larger(&mut found, reply));
         }
         found
     }

@@ -74,9 +74,8 @@ impl Change {
         let mut changes = Vec::new();
         for queue in queues {
             let [before, after] = [before, after].map(|policies| policies.of_queue(&queue.name, queue.kind));
-            let policies = [&before.policy, &before.operator_policy, &after.policy, &after.operator_policy];
-            let addresses = policies.map(|policy| policy.as_ref().map(|policy| Arc::as_ptr(policy).addr()));
-            if addresses[..2] == addresses[2..] {
+            let addresses = [&before, &after].map(addresses_of);
+            if addresses[0] == addresses[1] {
                 continue;
             }
 
@@ -189,6 +188,11 @@ impl Broker {
             }
         }
     }
+}
+
+/// Identifies the policies. An edit leaves the others at their addresses.
+fn addresses_of(applied: &Applied) -> [Option<usize>; 2] {
+    [&applied.policy, &applied.operator_policy].map(|policy| policy.as_ref().map(|policy| Arc::as_ptr(policy).addr()))
 }
 
 fn settings_in(view: &View, queue: &QueueTarget) -> EffectiveSettings {

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use warren_cluster::metadata::WriteError;
-use warren_cluster::policy::Kind;
+use warren_cluster::policy::{Backlog, Kind};
+use warren_env::blocking::in_place;
 use warren_env::time::Instant;
-use warren_metastore::projections::{Policies, VhostView, View};
+use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
 
-use super::{Change, Mode, Plan, Tense, links};
+use super::{Change, Mode, Plan, Tense, addresses_of, links};
 use crate::Broker;
 use crate::operations::Actor;
 use crate::operations::policy::{PolicySpec, SetError};
@@ -60,7 +61,8 @@ impl PolicyLocks {
 }
 
 impl Broker {
-    /// Plans the edit, and makes it unless `mode` refuses the plan.
+    /// Plans the edit, and makes it unless `mode` refuses the plan. Only the plan of a dry run is sure to have the queues
+    /// that can lose nothing.
     #[warren_env::boxed]
     pub async fn change_policy(
         &self,
@@ -86,7 +88,7 @@ impl Broker {
             }
         };
         self.await_current_metadata(since).await?;
-        let plan = self.plan_policy(kind, &edit).await?;
+        let plan = self.plan_policy(kind, &edit, mode).await?;
         plan.check(mode)?;
 
         match edit {
@@ -100,7 +102,7 @@ impl Broker {
         Ok(plan)
     }
 
-    async fn plan_policy(&self, kind: Kind, edit: &PolicyEdit) -> Result<Plan, SetError> {
+    async fn plan_policy(&self, kind: Kind, edit: &PolicyEdit, mode: Mode) -> Result<Plan, SetError> {
         let name = edit.vhost();
         let view = self.metadata.projections().load();
         let vhost = view.vhost(name).ok_or_else(|| SetError::NoSuchVhost(name.to_owned()))?;
@@ -118,28 +120,55 @@ impl Broker {
 
         let deadline = Instant::now() + MATCH_TIMEOUT;
         let is_in_time = || Instant::now() <= deadline;
-        let mut plan = warren_env::blocking::in_place(|| Plan::of_policies(&view, name, vhost, &after, is_in_time));
+        // Check every queue, and not only those that a new pattern matches, since the old pattern may match others.
+        let is_affected = |queue: &&QueueTarget| {
+            let [old, new] = [before, &after].map(|policies| addresses_of(&policies.of_queue(&queue.name, queue.kind)));
+            old != new
+        };
+        let affected: Vec<&QueueTarget> = in_place(|| {
+            vhost.queues().take_while(|_| is_in_time()).map(|queue| &**queue).filter(is_affected).collect()
+        });
+        let plan_of = |queues: &[&QueueTarget]| {
+            in_place(|| Plan::of_policies(&view, name, vhost, queues.iter().copied(), &after, is_in_time))
+        };
+
+        // Working out a queue's settings takes longer than finding that it is empty. Empty queues matter only to a dry
+        // run, and as the targets of dead letters.
+        let at_stake = if mode == Mode::DryRun { affected.clone() } else { self.without_empty(&affected).await };
+        let mut plan = plan_of(&at_stake);
+        let has_targets = |change: &Change| !change.cost.is_free() && change.new.dead_letter_exchange().is_some();
+        if at_stake.len() < affected.len() && plan.queues.iter().any(has_targets) {
+            plan = plan_of(&affected);
+        }
         if !is_in_time() {
             return Err(SetError::Invalid(vec!["pattern takes too long to match".to_owned()]));
         }
         self.assess(plan.queues.iter_mut().collect(), &view).await;
         Ok(plan)
     }
+
+    /// Leaves out the queues that are quickly found to hold nothing.
+    async fn without_empty<'a>(&self, queues: &[&'a QueueTarget]) -> Vec<&'a QueueTarget> {
+        let groups: Vec<_> = queues.iter().map(|queue| queue.group).collect();
+        let backlogs = self.backlogs_of_many(&groups).await;
+        let holds_any = |backlog: &Backlog| backlog.messages + backlog.unacked + backlog.dead_letters > 0;
+        let held = queues.iter().zip(&groups).filter(|(_, group)| backlogs.get(*group).is_none_or(holds_any));
+        held.map(|(queue, _)| *queue).collect()
+    }
 }
 
 impl Plan {
-    /// What the policies `after` do to the queues and links of a virtual host. The costs are yet to be assessed. Blocks
-    /// while it matches the policies against the names, and stops early once `is_in_time` is false.
-    pub(crate) fn of_policies(
+    /// What the policies `after` do to the `queues` and the links of a virtual host. The costs are yet to be assessed.
+    /// Blocks while it matches the policies against the names, and stops early once `is_in_time` is false.
+    pub(crate) fn of_policies<'a>(
         view: &View,
         name: &str,
         vhost: &VhostView,
+        queues: impl Iterator<Item = &'a QueueTarget>,
         after: &Policies,
         is_in_time: impl Fn() -> bool,
     ) -> Self {
-        // Check every queue, and not only those that a new pattern matches, since the old pattern may match others.
-        let queues = vhost.queues().take_while(|_| is_in_time()).map(|queue| &**queue);
-        let queues = Change::of_policies(queues, vhost.policies(), after);
+        let queues = Change::of_policies(queues.take_while(|_| is_in_time()), vhost.policies(), after);
         let links = if is_in_time() { links::displaced(view, name, vhost, after) } else { Vec::new() };
         Plan { queues, links, ..Plan::default() }
     }

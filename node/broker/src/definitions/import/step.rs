@@ -173,7 +173,7 @@ impl Broker {
         let now = self.metadata.projections().load();
         let vhost = now.vhost(name).ok_or_else(|| AdminError::NoSuchVhost(name.to_owned()))?;
         let mut plan = warren_env::blocking::in_place(|| {
-            let plan = Plan::of_policies(&now, name, vhost, policies, || true);
+            let plan = Plan::of_policies(&now, name, vhost, vhost.queues().map(|queue| &**queue), policies, || true);
             let arguments = patches.iter().map(|(queue, patch)| self.plan_arguments(queue, patch, Some(policies)));
             let arguments = arguments.collect::<Result<Vec<_>, AdminError>>()?;
             Ok::<_, AdminError>(Plan { queues: without_patched(plan.queues, patches), arguments, ..plan })
