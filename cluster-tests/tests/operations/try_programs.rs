@@ -49,6 +49,11 @@ fn a_requester_that_names_its_new_reply_queue_passes() {
 }
 
 #[test]
+fn a_server_that_sends_direct_replies_to_the_new_address_passes() {
+    passes(PIKA, "replies_to_the_new_address", "close");
+}
+
+#[test]
 fn a_poller_that_connects_for_each_poll_passes() {
     passes(PIKA, "connects_for_each_poll", "close");
 }
@@ -123,6 +128,11 @@ fn a_worker_that_gets_stuck_soon_after_its_return_fails() {
 #[test]
 fn a_subscriber_that_binds_with_another_key_fails() {
     fails(PIKA, "binds_with_another_key", "close", "sending messages to `amq.gen-");
+}
+
+#[test]
+fn a_server_that_sends_direct_replies_to_the_old_address_fails() {
+    fails(PIKA, "replies_to_the_old_address", "close", "a reply address or queue that is gone");
 }
 
 #[test]

@@ -15,6 +15,8 @@ STARTED = time.monotonic()
 PACE = 0.2
 # Longer than the drill needs to see that a program with faster work has settled.
 BATCH_SECONDS = 7
+DIRECT_REPLY = "amq.rabbitmq.reply-to"
+REPLY_ADDRESSES = []
 
 
 def connect():
@@ -76,6 +78,22 @@ def call_own_server(channel, replies, reply_to):
         channel.basic_publish("", "requests", b"request", pika.BasicProperties(reply_to=reply_to))
 
 
+def call_with_direct_replies(channel, addresses):
+    """The server replies to the first of `addresses`, which it adds each request's address to."""
+
+    def serve(channel, method, properties, body):
+        addresses.append(properties.reply_to)
+        channel.basic_publish("", addresses[0], b"reply")
+        channel.basic_ack(method.delivery_tag)
+
+    channel.queue_declare("requests", durable=True)
+    channel.queue_purge("requests")
+    channel.basic_consume("requests", serve)
+    channel.basic_consume(DIRECT_REPLY, lambda *delivery: None, auto_ack=True)
+    for _ in ticks(channel):
+        channel.basic_publish("", "requests", b"request", pika.BasicProperties(reply_to=DIRECT_REPLY))
+
+
 # Correct programs
 
 
@@ -86,6 +104,10 @@ def binds_a_new_queue(channel, is_back):
 def names_its_new_reply_queue(channel, is_back):
     replies = temporary_queue(channel)
     call_own_server(channel, replies, replies)
+
+
+def replies_to_the_new_address(channel, is_back):
+    call_with_direct_replies(channel, [])
 
 
 def connects_for_each_poll(channel, is_back):
@@ -169,6 +191,10 @@ def gets_stuck_soon_after(channel, is_back):
 
 def binds_with_another_key(channel, is_back):
     follow_prices(channel, "price" if is_back else "price.*")
+
+
+def replies_to_the_old_address(channel, is_back):
+    call_with_direct_replies(channel, REPLY_ADDRESSES)
 
 
 def names_its_old_reply_queue(channel, is_back):

@@ -29,6 +29,8 @@ pub struct Baseline {
     /// The acknowledgements and polls that are not steady although their queues' messages are, as with a worker that
     /// takes its messages in batches. They are not expected again.
     pub slow_work: BTreeSet<Activity>,
+    /// The default exchanges that dropped messages in the window, and so may go on doing that.
+    pub dropping: BTreeSet<Name>,
 }
 
 impl Baseline {
@@ -68,7 +70,8 @@ impl Baseline {
             _ => None,
         };
         let slow_work = activities.keys().filter_map(follow_up).filter(|work| !activities.contains_key(work)).collect();
-        Baseline { connections, consumers, activities, queues, slow_work }
+        let dropping = window(samples).flat_map(|sample| sample.dropping.iter().cloned()).collect();
+        Baseline { connections, consumers, activities, queues, slow_work, dropping }
     }
 
     /// The longest pause of any steady activity, in seconds.

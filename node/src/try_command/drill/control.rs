@@ -47,6 +47,12 @@ impl Control {
             return if now.at < self.deadline + MAX_SETTLING { Finding::Undecided } else { Finding::CausedByFault };
         };
 
+        if let Problem::NotRouted(exchange) = problem
+            && samples.iter().any(|sample| sample.at > connected.at + WINDOW && sample.dropping.contains(exchange))
+        {
+            return Finding::StopsByItself;
+        }
+
         let latest = samples.iter().rfind(|sample| self.has_work(problem, sample)).map(|sample| sample.at);
         if latest.is_some_and(|latest| latest >= self.deadline) {
             return Finding::CausedByFault;
@@ -72,7 +78,7 @@ impl Control {
                 sample.queue(queue).is_some() && !missing::subscriptions(&self.baseline, sample).contains(problem)
             }
             Problem::NotResumed(activity) => sample.activities.contains(activity),
-            Problem::NotConnected | Problem::Exited(_) => sample.shows_program(),
+            Problem::NotConnected | Problem::NotRouted(_) | Problem::Exited(_) => sample.shows_program(),
         }
     }
 }

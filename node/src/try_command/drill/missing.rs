@@ -62,3 +62,16 @@ pub fn activities(baseline: &Baseline, samples: &[Sample], since: f64, span: f64
     }
     stalled
 }
+
+/// The default exchanges that routed all their steady publishes before the fault, and still drop some. Direct replies
+/// reach no queue, so this is the only sign that they go to an address which no longer exists.
+pub fn routes(baseline: &Baseline, samples: &[Sample]) -> Vec<Problem> {
+    let Some(now) = samples.last() else { return Vec::new() };
+    let dropping = baseline.activities.iter().filter_map(|(activity, usual_pause)| {
+        let Activity::Publishing(exchange) = activity else { return None };
+        let mut recent = samples.iter().filter(|sample| now.at - sample.at <= HOLD.max(2.0 * usual_pause));
+        let is_new = !baseline.dropping.contains(exchange);
+        (is_new && recent.any(|sample| sample.dropping.contains(exchange))).then(|| exchange.clone())
+    });
+    dropping.map(Problem::NotRouted).collect()
+}

@@ -89,7 +89,14 @@ impl Observer {
             let queues = self.admin.stats(node, Query::all(Kind::Queues).fields(&DEPTHS)).await?;
             depths.extend(queues.iter().filter_map(|row| Some((row.key.clone(), depth(row)?))));
             for (activity, counts) in counters(&listing, &exchanges, &queues) {
-                if self.count(node, &activity, counts) {
+                let new = self.count(node, &activity, counts);
+                if let Activity::Publishing(exchange) = &activity
+                    && exchange.name.is_empty()
+                    && new.unroutable > 0
+                {
+                    sample.dropping.insert(exchange.clone());
+                }
+                if new.requests > 0 {
                     sample.activities.insert(activity);
                 }
             }
@@ -116,21 +123,26 @@ impl Observer {
         Ok(sample)
     }
 
-    /// Adds what is new in a node's reading to the totals. Returns whether there were requests.
-    fn count(&mut self, node: usize, activity: &Activity, now: Counts) -> bool {
+    /// Adds what is new in a node's reading to the totals. Returns those new counts.
+    fn count(&mut self, node: usize, activity: &Activity, now: Counts) -> Counts {
         // A queue has a row for its depth, without counts, beside the row with its counts.
         if now.requests == 0 {
-            return false;
+            return Counts::default();
         }
         // A lower reading is that of an exchange or a queue which was deleted and declared again.
         let last = self.readings.insert((node, activity.clone()), now);
         let last = last.filter(|last| last.requests <= now.requests).unwrap_or_default();
 
+        let new = Counts {
+            requests: now.requests - last.requests,
+            confirms: now.confirms.saturating_sub(last.confirms),
+            unroutable: now.unroutable.saturating_sub(last.unroutable),
+        };
         let total = self.totals.entry(activity.clone()).or_default();
-        total.requests += now.requests - last.requests;
-        total.confirms += now.confirms.saturating_sub(last.confirms);
-        total.unroutable += now.unroutable.saturating_sub(last.unroutable);
-        now.requests > last.requests
+        total.requests += new.requests;
+        total.confirms += new.confirms;
+        total.unroutable += new.unroutable;
+        new
     }
 }
 

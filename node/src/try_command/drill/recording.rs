@@ -32,6 +32,9 @@ pub struct Sample {
     /// What it has done since the previous sample.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub activities: BTreeSet<Activity>,
+    /// The default exchanges that have dropped an unroutable message since the previous sample.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub dropping: BTreeSet<Name>,
 }
 
 impl Sample {

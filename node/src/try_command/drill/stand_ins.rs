@@ -86,5 +86,6 @@ fn renamed(sample: &Sample, pairs: &BTreeMap<&Name, &Name>) -> Sample {
         consumers: sample.consumers.iter().map(|old| Consumer { queue: name(&old.queue), ..old.clone() }).collect(),
         queues: queues.map(|queue| Queue { name: name(&queue.name), ..queue.clone() }).collect(),
         activities: activities.collect(),
+        dropping: sample.dropping.clone(),
     }
 }

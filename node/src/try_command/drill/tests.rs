@@ -256,6 +256,44 @@ fn a_slow_publisher_is_watched_until_its_pace_is_known() {
 }
 
 #[test]
+fn a_worker_that_acknowledges_in_batches_is_watched_until_its_pace_is_known() {
+    let rounds = |connection: u8, count: usize| {
+        format!("{}{connection}a><! ", format!("{connection}a><* ").repeat(7)).repeat(count)
+    };
+    let before = samples(0, &rounds(1, 3));
+    assert!((1..before.len()).all(|end| !is_settled(&before[..end])));
+    assert!(is_settled(&before));
+    assert_eq!(Baseline::of(&before).slowest_pace(), 8.0);
+
+    let then = |timeline: &str| {
+        let after = samples(24, &format!(". {timeline}"));
+        Recording { before: before.clone(), after, ended_at: 25.0, exit: None }
+    };
+    assert!(has_recovered(&then(&rounds(2, 2))));
+    assert_eq!(
+        sentences(Fault::Close, &then(&"2a><* ".repeat(30))),
+        ["The program did not resume acknowledging messages from `a` after the connections were closed."]
+    );
+}
+
+#[test]
+fn a_slow_poller_of_a_busy_queue_is_watched_until_its_pace_is_known() {
+    let before = samples(0, &format!("{}1A>?", format!("1A>? {}", "1A>* ".repeat(11)).repeat(2)));
+    assert!((1..before.len()).all(|end| !is_settled(&before[..end])));
+    assert!(is_settled(&before));
+    assert!(Baseline::of(&before).activities.contains_key(&Activity::Polling(name("a"))));
+}
+
+#[test]
+fn a_report_names_acknowledgements_that_were_too_rare_to_judge() {
+    assert!(is_settled(&samples(0, &"1a><* ".repeat(31))));
+
+    let mut report = Report::new(&[Fault::Close], 30);
+    report.add("closed".to_owned(), judge(Fault::Close, &closed("1a><*", "2a><*")));
+    assert!(report.text().contains("too rarely seen acknowledging messages from `a`, so that work was not judged."));
+}
+
+#[test]
 fn a_new_queue_stands_in_for_a_lost_one_but_not_for_a_missing_consumer() {
     assert_eq!(sentences(Fault::Kill, &recording("1at", ".", "2au 2au 2au 2au")), ["recovered after 2.0 s"]);
     assert_eq!(

@@ -50,12 +50,14 @@ pub enum Problem {
         protocol: Option<Protocol>,
     },
     NotResumed(Activity),
+    /// This default exchange drops messages, which it did not do before.
+    NotRouted(Name),
 }
 
 impl Problem {
     fn queue(&self) -> Option<&Name> {
         match self {
-            Problem::Exited(_) | Problem::NotConnected => None,
+            Problem::Exited(_) | Problem::NotConnected | Problem::NotRouted(_) => None,
             Problem::NotSubscribed { queue, .. } | Problem::NotBound { queue, .. } => Some(queue),
             Problem::NotResumed(activity) => activity.queue(),
         }
@@ -90,6 +92,7 @@ pub fn is_whole_since(recording: &Recording, since: f64) -> bool {
     after.last().is_some_and(|last| last.at >= since + HOLD)
         && latest_gap(&baseline, &after).is_none()
         && missing::activities(&baseline, &after, since, HOLD).is_empty()
+        && missing::routes(&baseline, &after).is_empty()
 }
 
 /// The verdict once the program has recovered, has ended or has run out of time. It is provisional if the program has
@@ -128,6 +131,7 @@ pub fn missing_work(recording: &Recording) -> Vec<Problem> {
     let mut problems = gap.map(|sample| missing::subscriptions(&baseline, sample)).unwrap_or_default();
     let stalled = missing::activities(&baseline, &after, recording.ended_at, RESUMED_SPAN);
     problems.extend(stalled.into_iter().map(Problem::NotResumed));
+    problems.extend(missing::routes(&baseline, &after));
     problems
 }
 
@@ -139,7 +143,9 @@ pub fn failure(recording: &Recording, mut problems: Vec<Problem>) -> Verdict {
     }
 
     let mut named = BTreeSet::new();
+    let is_alone = problems.iter().all(|problem| matches!(problem, Problem::NotRouted(_)));
     problems.retain(|problem| match problem {
+        Problem::NotRouted(_) => is_alone,
         // A lack of new messages is no reason to leave the waiting ones alone, so it hides no other problem.
         Problem::NotResumed(Activity::Routing(queue)) => !named.contains(queue),
         _ => problem.queue().is_none_or(|queue| named.insert(queue.clone())),

@@ -45,6 +45,10 @@ const ACKNOWLEDGE: Remedy = Remedy {
     advice: "Acknowledge each message on the channel that delivered it.",
     manual: "docs/guides/consuming.md#acknowledgements",
 };
+const ADDRESS_ANEW: Remedy = Remedy {
+    advice: "Reply to the `reply_to` of each request, and declare queues again after connecting.",
+    manual: "docs/guides/rpc.md#when-a-reply-does-not-come",
+};
 const AWAIT_ALARM: Remedy = Remedy {
     advice: "Let a blocked publish wait, or catch its timeout and publish again.",
     manual: "docs/guides/publishing.md#backpressure",
@@ -53,6 +57,7 @@ const AWAIT_ALARM: Remedy = Remedy {
 pub fn remedy(problem: &Problem, fault: Fault) -> Remedy {
     match (problem, fault) {
         (Problem::NotResumed(Activity::Acknowledging(_)), _) => ACKNOWLEDGE,
+        (Problem::NotRouted(_), _) => ADDRESS_ANEW,
         (_, Fault::Cancel) => RESUBSCRIBE,
         (Problem::NotSubscribed { protocol: Protocol::Mqtt, .. }, _) => RESUBSCRIBE_MQTT,
         (Problem::NotBound { protocol: Some(Protocol::Mqtt), .. }, _) => RESUBSCRIBE_MQTT,
@@ -82,6 +87,7 @@ pub fn problem(problem: &Problem, wait: Option<u16>, faults: &[Fault]) -> String
             format!("The program did not restore the bindings of {} to {}", quoted(queue), quoted(exchange))
         }
         Problem::NotResumed(stalled) => format!("The program did not resume {}", activity(stalled)),
+        Problem::NotRouted(_) => "The program did not stop sending to a reply address or queue that is gone".to_owned(),
     };
 
     let cause = |fault: &Fault| match (fault, problem) {
