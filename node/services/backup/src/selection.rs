@@ -29,10 +29,10 @@ impl Selection {
 #[command(next_help_heading = "Selection")]
 pub struct SelectionOptions {
     /// Selects the messages with this message_id
-    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "ID", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
     message_id: Option<String>,
     /// Selects the messages with this correlation_id
-    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "ID", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
     correlation_id: Option<String>,
     /// Selects by a header; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = header_pair)]
