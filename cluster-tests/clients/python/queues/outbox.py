@@ -59,10 +59,23 @@ def overflow(run: Scenario, q: Queues) -> None:
         run.equal("a delayed message overflows once", q.take(dead, 60)[2], text)
 
 
+def overflow_from_one_copy(run: Scenario, q: Queues, kind: str) -> None:
+    dead = q.new(f"beyond-{kind}")
+    full = q.new(f"full-{kind}", {"x-queue-type": kind, "x-max-length": 1, "x-overflow": "reject-publish-dlx", **towards(dead)})
+    source = q.new(f"expiring-{kind}", {"x-queue-type": "classic", "x-message-ttl": 1, **towards(full)})
+    for text in "ab":
+        q.publish(source, text)
+
+    q.becomes("the first dead letter fits", full, 1, 60)
+    run.equal(f"a full {kind} queue does not dead-letter what its source retries", q.take(dead, 2), None)
+    run.equal("the second waits for room", [q.take(full, 60)[2] for _ in "ab"], ["a", "b"])
+
+
 def body(run: Scenario) -> None:
     q = Queues(run)
     for kind in ["quorum", "classic"]:
         deletion(q, kind)
+        overflow_from_one_copy(run, q, kind)
     cycle(run, q)
     overflow(run, q)
 

@@ -72,6 +72,9 @@ impl Worker {
     fn send_to(&mut self, queue: &Arc<QueueTarget>) -> bool {
         let room = self.room_at(queue.group);
         let is_stamped = self.uses_stamps();
+        // A full target with `reject-publish-dlx` dead-letters a stamped envelope and confirms it. It refuses any other,
+        // and must not dead-letter that too, or each retry would make another dead letter.
+        self.session.set_retries_refused_copies(!is_stamped && self.strategy() != Strategy::AtMostOnce);
         let defect = if self.cx.is_replicated { Defect::SettleDeadLetters } else { Defect::ReleaseDeadLetters };
         let settles_early = defect.is_injected();
 

@@ -52,6 +52,12 @@ impl Session {
         self.publishing.expect_retries(&self.driver.router.sessions().budget().refusals);
     }
 
+    /// Like [`retry_refused`](Self::retry_refused), for a caller that publishes each copy to one queue. The session then
+    /// need not remember which queues have taken a message.
+    pub(crate) fn set_retries_refused_copies(&mut self, retries: bool) {
+        self.driver.options.retries_refused = retries;
+    }
+
     /// Lets [direct publishes](Self::publish) go on without the unavailable queue of an MQTT QoS 0 subscription, as
     /// those of clients do. Call it before the session uses a queue.
     pub(crate) fn skip_unavailable_qos0(&mut self) {
