@@ -68,7 +68,7 @@ pub fn activities(baseline: &Baseline, samples: &[Sample], since: f64, span: f64
 pub fn routes(baseline: &Baseline, samples: &[Sample]) -> Vec<Problem> {
     let Some(now) = samples.last() else { return Vec::new() };
     let dropping = baseline.activities.iter().filter_map(|(activity, usual_pause)| {
-        let Activity::Publishing(exchange) = activity else { return None };
+        let exchange = activity.default_exchange()?;
         let mut recent = samples.iter().filter(|sample| now.at - sample.at <= HOLD.max(2.0 * usual_pause));
         let is_new = !baseline.dropping.contains(exchange);
         (is_new && recent.any(|sample| sample.dropping.contains(exchange))).then(|| exchange.clone())

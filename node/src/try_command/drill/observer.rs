@@ -6,6 +6,7 @@ use std::time::Instant;
 use serde_json::Value;
 use warren_broker::stats::Metric;
 use warren_management::stats::{Kind, Query, Row};
+use warren_management::wire::Request;
 use warren_metastore::records::QueueKind;
 
 use super::admin::Admin;
@@ -15,6 +16,9 @@ use crate::try_command::Error;
 
 /// The fields of a queue's row that count the messages which consumers have yet to settle.
 const DEPTHS: [&str; 2] = ["messages_ready", "messages_unacknowledged"];
+
+/// The metric that counts the direct replies whose requester was gone.
+const DROPPED_REPLIES: &str = "warren_direct_replies_dropped_total";
 
 /// The counts of one activity.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,6 +36,8 @@ pub struct Observer {
     began: Instant,
     /// The latest readings of each running node.
     readings: BTreeMap<(usize, Activity), Counts>,
+    /// The latest count of dropped direct replies of each running node.
+    dropped_replies: BTreeMap<usize, u64>,
     /// Sums over all nodes and their restarts.
     totals: BTreeMap<Activity, Counts>,
     /// The queues that have had a consumer or an activity. Imported definitions may add thousands that have not.
@@ -45,6 +51,7 @@ impl Observer {
             admin,
             began: Instant::now(),
             readings: BTreeMap::new(),
+            dropped_replies: BTreeMap::new(),
             totals: BTreeMap::new(),
             used: BTreeSet::new(),
         }
@@ -62,6 +69,7 @@ impl Observer {
     /// Call it for a node that has restarted, whose counters begin at zero.
     pub fn forget_readings(&mut self, node: usize) {
         self.readings.retain(|(of, _), _| *of != node);
+        self.dropped_replies.remove(&node);
     }
 
     pub async fn sample(&mut self) -> Result<Sample, Error> {
@@ -90,15 +98,14 @@ impl Observer {
             depths.extend(queues.iter().filter_map(|row| Some((row.key.clone(), depth(row)?))));
             for (activity, counts) in counters(&listing, &exchanges, &queues) {
                 let new = self.count(node, &activity, counts);
-                if let Activity::Publishing(exchange) = &activity
-                    && exchange.name.is_empty()
-                    && new.unroutable > 0
-                {
-                    sample.dropping.insert(exchange.clone());
-                }
+                sample.dropping.extend(activity.default_exchange().filter(|_| new.unroutable > 0).cloned());
                 if new.requests > 0 {
                     sample.activities.insert(activity);
                 }
+            }
+            // The count is for the whole node, so it is charged to the default exchange of every virtual host in use.
+            if self.has_dropped_replies(node).await? {
+                sample.dropping.extend(self.totals.keys().filter_map(Activity::default_exchange).cloned());
             }
         }
 
@@ -121,6 +128,14 @@ impl Observer {
             sample.queues.push(listed.queue);
         }
         Ok(sample)
+    }
+
+    /// Whether the node has dropped a direct reply since its previous sample.
+    async fn has_dropped_replies(&mut self, node: usize) -> Result<bool, Error> {
+        let page = text(&self.admin.call(node, "metrics", Request::default()).await?.value["text"]);
+        let line = page.lines().find(|line| line.starts_with(DROPPED_REPLIES));
+        let count = line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or(0);
+        Ok(self.dropped_replies.insert(node, count).unwrap_or(0) < count)
     }
 
     /// Adds what is new in a node's reading to the totals. Returns those new counts.

@@ -32,7 +32,7 @@ pub struct Sample {
     /// What it has done since the previous sample.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub activities: BTreeSet<Activity>,
-    /// The default exchanges that have dropped an unroutable message since the previous sample.
+    /// The default exchanges that have dropped an unroutable message or a direct reply since the previous sample.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub dropping: BTreeSet<Name>,
 }
@@ -153,6 +153,11 @@ impl Activity {
             | Activity::Acknowledging(queue)
             | Activity::Receiving(queue) => Some(queue),
         }
+    }
+
+    /// The exchange, if the activity is publishing to a default exchange.
+    pub fn default_exchange(&self) -> Option<&Name> {
+        if let Activity::Publishing(exchange) = self { Some(exchange).filter(|it| it.name.is_empty()) } else { None }
     }
 
     /// The same activity on another queue.
