@@ -79,7 +79,7 @@ impl Baseline {
         self.activities.values().copied().fold(0.0, f64::max)
     }
 
-    /// A consumer of the queue, and their number.
+    /// For each queue, one of its consumers and the number of its consumers.
     pub fn consumers_by_queue(&self) -> BTreeMap<&Name, (&Consumer, usize)> {
         let mut queues = BTreeMap::new();
         for consumer in &self.consumers {

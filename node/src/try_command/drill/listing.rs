@@ -17,7 +17,7 @@ pub struct Listed {
     pub queue: Queue,
     /// Its type, as `list_queues` names it.
     pub kind: String,
-    /// The pid of the connection that owns it, or empty.
+    /// The pid of the connection that owns the queue, or empty if none does.
     pub owner: String,
 }
 
