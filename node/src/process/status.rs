@@ -32,6 +32,19 @@ pub fn is_in_foreground() -> bool {
     read_stat(getpid()).is_some_and(|stat| stat.pgrp == stat.tpgid)
 }
 
+/// Whether this process leads its session.
+///
+/// In a container, the leader of a session or a group may be outside the PID namespace. Its id is then 0, which
+/// rustix's `getsid` and `getpgid` cannot return.
+pub fn leads_session() -> bool {
+    read_stat(getpid()).is_some_and(|stat| stat.session == stat.pid)
+}
+
+/// Whether a process is in this process's group, whose id [may be 0](leads_session).
+pub fn shares_group(pid: Pid) -> bool {
+    read_stat(pid).zip(read_stat(getpid())).is_some_and(|(other, own)| other.pgrp == own.pgrp)
+}
+
 /// Whether this process has a controlling terminal. It loses that when the terminal closes.
 pub fn has_terminal() -> bool {
     read_stat(getpid()).is_some_and(|stat| stat.tty_nr != 0)

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpgid, getpgrp, kill_process, kill_process_group, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
@@ -112,14 +112,13 @@ impl Job {
 
     /// Signals the command's process group, as a terminal does. Children in other groups are their parents' business.
     fn pass_on(&self, Received { signal, is_from_terminal }: Received) {
-        let shares_group = |pid: &Pid| getpgid(Some(*pid)) == Ok(getpgrp());
-        if !shares_group(&self.pid()) {
+        if !status::shares_group(self.pid()) {
             let _ = kill_process_group(self.pid(), signal);
             // Outside the foreground, a read from the terminal stops the command, and the signal would stay pending.
             let _ = kill_process_group(self.pid(), Signal::CONT);
         } else if !is_from_terminal {
             // The group also has this process, and perhaps the script that started it.
-            for pid in self.processes().into_iter().filter(shares_group) {
+            for pid in self.processes().into_iter().filter(|pid| status::shares_group(*pid)) {
                 let _ = kill_process(pid, signal);
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 
-use rustix::process::{Signal, getpid, getsid};
+use rustix::process::Signal;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::net::UnixStream;
@@ -56,7 +56,7 @@ impl Signals {
     /// That is usually a shell, which then signals its jobs, as the kernel does when the leader exits.
     fn is_hangup(&self, is_from_kernel: bool) -> bool {
         let has_lost_terminal = self.had_terminal && !status::has_terminal();
-        getsid(None) != Ok(getpid()) && (is_from_kernel || has_lost_terminal)
+        !status::leads_session() && (is_from_kernel || has_lost_terminal)
     }
 
     pub fn take(&mut self) -> Option<Received> {
