@@ -74,7 +74,8 @@ def deletes_if_empty(run, connection):
     closes(run, "if-empty with a message", connection, lambda other: other.queue_delete(queue, if_empty=True), 406)
     delivery = channel.basic_get(queue)[0]
     run.check("the message is there", delivery is not None)
-    closes(run, "if-empty with a message that a client has", connection, lambda other: other.queue_delete(queue, if_empty=True), 406)
+    text = closes(run, "if-empty with a message that a client has", connection, lambda other: other.queue_delete(queue, if_empty=True), 406)
+    run.check("the refusal names that message", "1 unacknowledged" in text)
     channel.basic_ack(delivery.delivery_tag)
     run.equal("if-empty once that is acknowledged", channel.queue_delete(queue, if_empty=True).method.message_count, 0)
 

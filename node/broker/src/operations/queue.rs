@@ -356,7 +356,14 @@ impl Topology {
                 );
             }
             if if_empty && stats.messages() > 0 {
-                return Err(Precondition::NotEmpty { queue: name.to_string(), vhost: cx.vhost.to_string() }.into());
+                let queue = name.to_string();
+                let vhost = cx.vhost.to_string();
+                let QueueStats { ready, unacknowledged, delayed, dead, .. } = *stats;
+                let refusal = match ready {
+                    0 => Precondition::HoldsUnreadyMessages { queue, vhost, unacknowledged, delayed, dead },
+                    _ => Precondition::NotEmpty { queue, vhost },
+                };
+                return Err(refusal.into());
             }
             Ok(())
         };

@@ -79,6 +79,12 @@ pub enum Precondition {
     MemoryExhausted { object: &'static str },
     #[error("queue '{queue}' in vhost '{vhost}' not empty")]
     NotEmpty { queue: String, vhost: String },
+    /// A client sees a message count of 0 for such a queue, so the text names what the queue holds.
+    #[error(
+        "queue '{queue}' in vhost '{vhost}' not empty: {unacknowledged} unacknowledged, {delayed} delayed, {dead} \
+         waiting as dead letters; delete without if-empty to discard them"
+    )]
+    HoldsUnreadyMessages { queue: String, vhost: String, unacknowledged: u64, delayed: u64, dead: u64 },
     #[error("invalid property '{property}' for queue '{queue}' in vhost '{vhost}'")]
     InvalidProperty { property: String, queue: String, vhost: String },
     #[error("x-name-prefix is longer than 64 bytes")]
