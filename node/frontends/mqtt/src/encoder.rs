@@ -21,6 +21,8 @@ const ALIAS_SIZE: usize = 5;
 pub enum Unsendable {
     /// A binding routed it, but its filter does not match by the rules of MQTT.
     Unmatched,
+    /// It is unmatched only because a dot does not separate levels.
+    DotsDiffer,
     Expired,
     /// Its packet has this many bytes, more than the client takes.
     TooLarge(usize),
@@ -82,7 +84,15 @@ impl Template {
         let mut routing = routing.peekable();
         let mut granted = routing.peek().is_none().then_some(default_qos);
         let keys = Keys::of(message);
-        for subscription in routing.filter(|subscription| subscription.filter.matches(keys, settings)) {
+        let mut mismatch = Unsendable::Unmatched;
+        for subscription in routing {
+            if !subscription.filter.matches(keys, settings) {
+                if subscription.filter.differs_by_dots(keys, settings) {
+                    mismatch = Unsendable::DotsDiffer;
+                }
+                continue;
+            }
+
             granted = granted.max(Some(subscription.options.qos));
             retain |= attributes.retain && subscription.options.retain_as_published && version == Version::V5;
             subscription
@@ -91,7 +101,7 @@ impl Template {
                 .for_each(|number| properties::put(&mut properties, id::SUBSCRIPTION_ID, Value::Varint(number)));
         }
 
-        let qos = granted.ok_or(Unsendable::Unmatched)?.min(attributes.qos);
+        let qos = granted.ok_or(mismatch)?.min(attributes.qos);
         Ok(Template { attributes, qos, retain, topic, properties })
     }
 

@@ -69,6 +69,11 @@ impl Filter {
         let pattern = settings.standard_pattern(&self.pattern);
         topic::matches(&pattern, keys.routing) || keys.dotted().is_some_and(|key| topic::may_match(&pattern, key))
     }
+
+    /// Whether it would match a message if dots separated levels, as they do in RabbitMQ, but does not match it here.
+    pub fn differs_by_dots(&self, keys: Keys<'_>, settings: &Settings) -> bool {
+        !self.matches(keys, settings) && self.matches(Keys::routing_only(keys.routing), settings)
+    }
 }
 
 #[cfg(test)]
@@ -90,6 +95,14 @@ mod tests {
     fn a_dot_is_ordinary_between_mqtt_clients() {
         assert_eq!(matching(Some("a.1/5"), true), ["a/1.5", "a/+", "a/#"]);
         assert_eq!(matching(Some("a.1.5"), true), ["a/1/5", "a/+/+", "a/#"]);
+    }
+
+    #[test]
+    fn a_mismatch_that_only_dots_cause_is_told_from_others() {
+        let keys = Keys { routing: b"a.1.5", exact: Some(b"a.1/5") };
+        let mut filters = vec!["a/1.5", "a/1/5", "a/+", "a/+/+", "a/*/5", "b/#"];
+        filters.retain(|text| Filter::new(text, Translation::Plain, true).differs_by_dots(keys, &Settings::default()));
+        assert_eq!(filters, ["a/1/5", "a/+/+"]);
     }
 
     #[test]

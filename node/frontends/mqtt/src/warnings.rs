@@ -26,6 +26,7 @@ impl Warning {
 /// The limited warnings of a node.
 #[derive(Default)]
 pub struct Warnings {
+    pub dots_differ: Warning,
     pub literal_star: Warning,
     pub retained_limit: Warning,
     pub retain_failed: Warning,

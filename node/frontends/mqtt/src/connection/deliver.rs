@@ -149,7 +149,7 @@ impl Connection {
             match source.map(|source| self.send(source, &delivery.container, &delivery.container, Some(delivery))) {
                 Some(Ok(SendStatus::Blocked) | Err(Unsendable::Undecided)) => return false,
                 Some(Ok(SendStatus::InFlight)) => return true,
-                Some(Ok(SendStatus::Done) | Err(Unsendable::Unmatched)) => Settlement::Ack,
+                Some(Ok(SendStatus::Done) | Err(Unsendable::Unmatched | Unsendable::DotsDiffer)) => Settlement::Ack,
                 Some(Err(Unsendable::Expired)) => {
                     if let Some((_, queue)) = self.session.consumed().find(|(tag, _)| **tag == delivery.tag) {
                         self.mqtt.broker.dead_letters().count(queue.kind, DeadReason::Expired, Treatment::Disabled, 1);
@@ -289,16 +289,25 @@ impl Connection {
             Template::new(&message, routes.then_some(&share).into_iter(), share.options.qos, self.version, settings)
         };
         let (template, share) = match (source, message.mqtt_share()) {
-            (Source::Shared(at), _) => (of_share(&self.shares()[at])?, Some(self.shares()[at].queue.as_str())),
+            (Source::Shared(at), _) => (of_share(&self.shares()[at]), Some(self.shares()[at].queue.as_str())),
             (Source::Own(_), Some(queue)) => match self.shares().iter().find(|share| share.queue == queue) {
-                Some(share) => (of_share(share)?, Some(queue)),
-                None => (Template::new(&message, std::iter::empty(), Qos::Two, self.version, settings)?, Some(queue)),
+                Some(share) => (of_share(share), Some(queue)),
+                None => (Template::new(&message, std::iter::empty(), Qos::Two, self.version, settings), Some(queue)),
             },
             (Source::Own(queue), None) => {
                 let routing = self.subscriptions.routing(Keys::of(&message), queue);
-                (Template::new(&message, routing, queue.default_qos(), self.version, settings)?, None)
+                (Template::new(&message, routing, queue.default_qos(), self.version, settings), None)
             }
         };
+        // Neither client would notice otherwise: the publisher has its acknowledgement, and the subscriber gets nothing.
+        if matches!(template, Err(Unsendable::DotsDiffer)) && self.mqtt.warnings.dots_differ.is_due() {
+            tracing::warn!(
+                client_id = &*self.client_id,
+                topic = message.mqtt_topic(settings.translation),
+                "MQTT topic and filter differ only in dots, so they do not match; separate levels with /"
+            );
+        }
+        let template = template?;
 
         let share = share.filter(|_| template.attributes.qos == Qos::Two).map(Arc::from);
         let head = reusable.then(|| message.head()[..].into());
