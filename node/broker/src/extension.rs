@@ -1,7 +1,9 @@
 //! The broker's side of shovels and federation, which are built on top of it: it stores their parameters.
 
 use std::any::Any;
+use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The parameter component of dynamic shovels.
@@ -19,6 +21,17 @@ pub struct Author<'a> {
     pub may_manage: &'a dyn Fn(&str) -> bool,
 }
 
+/// A shovel in the state `terminated`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedShovel {
+    /// Its virtual host. A static shovel has none.
+    pub vhost: Option<String>,
+    /// The name of its parameter, or its name in the configuration.
+    pub name: String,
+    /// Its latest error, which holds no credentials.
+    pub reason: String,
+}
+
 /// The service that acts on these parameters.
 pub trait Extension: Any + Send + Sync {
     /// What is wrong with a parameter's value, a line each.
@@ -26,6 +39,9 @@ pub trait Extension: Any + Send + Sync {
 
     /// The type and state of each shovel and link on this node.
     fn worker_states(&self) -> Vec<(&'static str, &'static str)>;
+
+    /// The shovels on this node that have been `terminated` for at least `duration`.
+    fn failed_shovels(&self, duration: Duration) -> Vec<FailedShovel>;
 
     /// Describes the static shovels, and those shovels and upstreams of these virtual hosts that connect to a broker by
     /// its address. They are what a standby's drill keeps off.

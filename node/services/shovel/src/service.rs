@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
-use warren_broker::extension::{Author, Extension, SHOVEL, UPSTREAM};
+use warren_broker::extension::{Author, Extension, FailedShovel, SHOVEL, UPSTREAM};
 use warren_broker::feature_flags::Release;
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
@@ -332,6 +332,12 @@ impl Extension for Service {
     fn worker_states(&self) -> Vec<(&'static str, &'static str)> {
         let kind = |job: &Job| if job.removed.is_some() { "removed" } else { job.key.kind.name() };
         self.workers.lock().values().map(|worker| (kind(&worker.job), worker.report.get().label())).collect()
+    }
+
+    fn failed_shovels(&self, duration: Duration) -> Vec<FailedShovel> {
+        let workers = self.workers.lock();
+        let shovels = workers.values().filter(|worker| worker.job.key.kind.is_shovel() && worker.job.removed.is_none());
+        shovels.filter_map(|worker| worker.report.failure(duration)).collect()
     }
 
     fn remote_links(&self, vhosts: &[String]) -> Vec<String> {

@@ -70,6 +70,11 @@ impl Settings {
         self.statics.entry((*name).to_owned()).or_default().set(key, text)
     }
 
+    /// The name and definition of each static shovel, with the keys of a dynamic one.
+    pub fn static_definitions(&self) -> impl Iterator<Item = (&str, &Map<String, Value>)> {
+        self.statics.iter().map(|(name, shovel)| (name.as_str(), &shovel.definition))
+    }
+
     /// What is wrong with the static shovels, once all keys are set.
     pub fn problems(&self) -> Vec<String> {
         let invalid = self.statics.iter().filter_map(|(name, shovel)| Some((name, shovel.parse().err()?)));

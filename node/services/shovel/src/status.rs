@@ -1,12 +1,15 @@
 //! What workers report about themselves.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use warren_broker::extension::FailedShovel;
 use warren_broker::metadata::now_ms;
 use warren_client::Tally;
+use warren_env::time::Instant;
 use warren_proto::amqp091::FieldTable;
 
 use crate::job::{Key, Kind};
@@ -57,6 +60,9 @@ pub struct Status {
     /// What a cutover's link has carried, by node. The node that lists the links collects it.
     #[serde(skip)]
     pub(crate) tallies: BTreeMap<String, Tally>,
+    /// When the worker entered the state `Failed`. Unlike `changed_ms`, a new reason does not reset it.
+    #[serde(skip)]
+    failed_since: Option<Instant>,
 }
 
 impl Status {
@@ -71,6 +77,7 @@ impl Status {
             progress: Progress::default(),
             forwarded_earlier: 0,
             tallies: BTreeMap::new(),
+            failed_since: None,
         }
     }
 
@@ -184,6 +191,16 @@ impl Report {
         self.0.lock().state
     }
 
+    /// Describes the failure of a shovel, if that has lasted for at least `duration`.
+    pub fn failure(&self, duration: Duration) -> Option<FailedShovel> {
+        let status = self.0.lock();
+        (status.failed_since?.elapsed() >= duration).then(|| FailedShovel {
+            vhost: status.vhost().map(str::to_owned),
+            name: status.name().to_owned(),
+            reason: status.reason.clone().unwrap_or_default(),
+        })
+    }
+
     /// What is left of `src-delete-after`, once the shovel has run.
     pub fn remaining(&self) -> Option<u64> {
         self.0.lock().progress.remaining
@@ -225,7 +242,29 @@ impl Report {
         let changed = status.state != state || status.reason != reason;
         if changed {
             (status.state, status.reason, status.changed_ms) = (state, reason, now_ms());
+            status.failed_since = (state == State::Failed).then(|| status.failed_since.unwrap_or_else(Instant::now));
         }
         changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_lasts_across_its_reasons_until_the_shovel_runs() {
+        let report = Report::new(Status::new(Key::shovel(Kind::Dynamic, "/", "s"), None, None));
+        assert_eq!(report.failure(Duration::ZERO), None);
+
+        report.set(State::Failed, Some("first".into()));
+        let since = report.get().failed_since;
+        report.set(State::Failed, Some("second".into()));
+        assert_eq!(report.get().failed_since, since);
+        assert_eq!(report.failure(Duration::ZERO).unwrap().reason, "second");
+        assert_eq!(report.failure(Duration::from_secs(3600)), None);
+
+        report.set(State::Running, None);
+        assert_eq!(report.failure(Duration::ZERO), None);
     }
 }

@@ -79,6 +79,8 @@ pub enum Problem {
     UndecryptableUri,
     /// A boot has not applied some objects of its definitions.
     SkippedDefinitions,
+    /// A shovel cannot forward some or all of its messages.
+    ShovelFailed,
     /// A federation link cannot drain a queue that it has left at an upstream.
     StrandedUpstreamQueue,
     /// A virtual host is at its quota of bytes.
@@ -129,7 +131,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 46] = [
+    pub const ALL: [Problem; 47] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -153,6 +155,7 @@ impl Problem {
         Problem::PoisonMessages,
         Problem::UndecryptableUri,
         Problem::SkippedDefinitions,
+        Problem::ShovelFailed,
         Problem::StrandedUpstreamQueue,
         Problem::QuotaReached,
         Problem::AbsentSessions,
@@ -204,6 +207,7 @@ impl Problem {
             Problem::PoisonMessages => "poison_messages",
             Problem::UndecryptableUri => "undecryptable_uri",
             Problem::SkippedDefinitions => "skipped_definitions",
+            Problem::ShovelFailed => "shovel_failed",
             Problem::StrandedUpstreamQueue => "stranded_upstream_queue",
             Problem::QuotaReached => "quota_reached",
             Problem::AbsentSessions => "absent_sessions",

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
+use warren_broker::extension::FailedShovel;
 use warren_broker::outbox::Stalled;
 use warren_broker::symptoms::quoted;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::outbox::OutboxKind;
 
+use super::MAX_NAMED;
 use super::commits::CommitSigns;
 use super::outlook::Outlook;
 use super::roster::Shortfall;
@@ -18,6 +20,9 @@ use crate::{Process, peers};
 
 /// An outbox without progress for this long is stalled. A target's failover takes a few seconds.
 pub(super) const OUTBOX_STALL: Duration = Duration::from_secs(15);
+
+/// A shovel that has been `terminated` for this long is reported. That is three attempts at the default delay.
+const SHOVEL_FAILURE: Duration = Duration::from_secs(15);
 
 /// What only a node itself can tell of its health.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -43,6 +48,8 @@ pub(crate) struct Signs {
     pub commits: CommitSigns,
     /// The group ids of the queues with poison messages that it leads.
     pub poisoned: BTreeSet<u64>,
+    /// The first of the shovels that keep failing on it.
+    pub failed_shovels: Vec<FailedShovel>,
     /// The configured nodes that the cluster lacks.
     pub shortfall: Shortfall,
     /// Problems that will appear later, such as expiring certificates.
@@ -81,6 +88,7 @@ impl Signs {
                 .collect(),
             commits: CommitSigns::read(broker),
             poisoned: broker.poisoned_queues().list().iter().map(|group| group.0).collect(),
+            failed_shovels: failed_shovels(broker),
             shortfall: Shortfall::read(process, broker),
             outlook: Outlook::read(process, broker),
             stopping_since: broker.maintenance().stopping_since(),
@@ -89,6 +97,14 @@ impl Signs {
             damaged: broker.repairs().damaged_groups().iter().map(|group| group.0).collect(),
         }
     }
+}
+
+fn failed_shovels(broker: &Broker) -> Vec<FailedShovel> {
+    let service = broker.parameters().extension();
+    let mut failed = service.map(|service| service.failed_shovels(SHOVEL_FAILURE)).unwrap_or_default();
+    failed.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
+    failed.truncate(MAX_NAMED);
+    failed
 }
 
 /// The route or the target that a stalled outbox waits for.

@@ -277,6 +277,20 @@ fn a_stalled_outbox_is_reported_with_its_obstacle_and_only_to_its_virtual_host()
 }
 
 #[test]
+fn a_failed_shovel_is_reported_with_its_cause_and_only_to_its_virtual_host() {
+    let mut nodes = nodes(3, &[]);
+    let reason = "the destination has no route for it".to_owned();
+    let failed = warren_broker::extension::FailedShovel { vhost: Some("shop".into()), name: "copy".into(), reason };
+    nodes[0].facts.as_mut().unwrap().signs.failed_shovels.push(failed);
+    let health = Health::new(nodes, Vec::new(), Vec::new());
+
+    let [finding] = &health.findings()[..] else { panic!("not one finding") };
+    assert!(finding.fails(Severity::Warning, None));
+    assert!(finding.reason.contains("'copy'") && finding.reason.contains("no route"), "{}", finding.reason);
+    assert!(health.findings_in(&|vhost| vhost != "shop").is_empty());
+}
+
+#[test]
 fn trouble_with_commits_is_reported_once_and_only_to_its_virtual_host() {
     // Queue 8 has been deleted. Its refusals no longer matter, but its last results do.
     let mut nodes = nodes(3, &[]);

@@ -9,6 +9,7 @@ mod nodes;
 mod queues;
 mod redundancy;
 mod resources;
+mod shovels;
 mod standby;
 
 use warren_metastore::records::QueueKind;
@@ -49,6 +50,7 @@ impl Health {
         rules.quotas();
         rules.standby();
         rules.uris();
+        rules.shovels();
         rules.found.extend(self.stranded_queue_findings(is_visible));
         rules.drill();
         rules.found.extend(self.backups.iter().flat_map(|backups| backups.findings(is_visible)));
