@@ -111,11 +111,12 @@ impl Driver {
     pub fn transmit(&mut self, group: GroupId, now: Instant) -> Option<Events> {
         let stream = self.streams.get_mut(&group)?;
 
-        // Widen the stream's window for a distant node or a slow disk, but to no more than half of the node's budget,
-        // so that other streams still have room.
+        // Widen the stream's window for a distant node, large messages or a slow disk, but to no more than half of the
+        // node's budget, so that other streams still have room.
         let is_local = stream.target().sole_node() == Some(self.router.me);
-        let link_scale = if is_local { 1 } else { self.router.queue_transport().window_scale() };
-        let scale = link_scale.max(self.router.disk.window_scale());
+        let path_scale =
+            if is_local { stream.pending().scale_for_sync() } else { self.router.queue_transport().window_scale() };
+        let scale = path_scale.max(self.router.disk.window_scale());
         stream.scale_window(scale, self.router.sessions().budget().publishes.limit() / 2);
 
         let marks_retried =

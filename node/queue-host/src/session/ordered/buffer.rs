@@ -23,6 +23,9 @@ pub(in crate::session) const BYTES_SOFT_LIMIT: usize = 2 << 20;
 /// Unanswered requests with publishes at which the publisher has to wait, unless the queue is far away. The publishes
 /// for one queue from one socket read form one request.
 pub(super) const REQUESTS_SOFT_LIMIT: usize = 32;
+/// Publishes that may await the sync of a local classic queue, even if they are large. The queue does not write those
+/// that are acknowledged before their turn, and consumers commonly acknowledge up to a hundred at once.
+const AWAITING_SYNC: usize = 128;
 /// Bytes of messages at which a request is closed. A request goes into one log entry whole.
 pub(super) const REQUEST_BYTES: usize = 512 << 10;
 /// What a publish in flight costs besides its content: it is kept here, and is part of a request.
@@ -138,6 +141,14 @@ impl SendBuffer {
         // count in the node's budget for publishes.
         self.request_ends.len() >= self.window.requests
             || self.bytes >= self.window.bytes.min(self.bytes_in_flight + BYTES_SOFT_LIMIT)
+    }
+
+    /// The scale at which the window holds [`AWAITING_SYNC`] publishes like the present ones.
+    pub fn scale_for_sync(&self) -> usize {
+        if !self.publishes.back().is_some_and(|newest| newest.needs_sync) {
+            return 1;
+        }
+        (self.bytes / self.publishes.len() * AWAITING_SYNC).div_ceil(BYTES_SOFT_LIMIT).max(1)
     }
 
     pub(super) fn scale_window(&mut self, scale: usize, max_bytes: usize) {

@@ -103,6 +103,21 @@ fn a_wider_window_is_bounded_and_only_for_what_is_in_flight() {
 }
 
 #[test]
+fn a_hundred_large_publishes_may_await_a_sync_and_small_ones_widen_nothing() {
+    let mut c = Client::quorum();
+    c.send(10);
+    assert_eq!(c.stream.pending().scale_for_sync(), 1);
+
+    let mut c = Client::quorum();
+    for _ in 0..100 {
+        c.publish(100 << 10);
+        c.stream.scale_window(c.stream.pending().scale_for_sync(), usize::MAX);
+        c.flush();
+        assert!(!c.stream.pending().is_full());
+    }
+}
+
+#[test]
 fn a_queue_with_a_limit_is_asked_before_the_first_publish() {
     for (reject, rest, refused) in [(false, "A: publish 1-2, ack 0", 0), (true, "A: ack 0", 2)] {
         let mut c = Client::new(QueueKind::Quorum, Limit::Unknown);
