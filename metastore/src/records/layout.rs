@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use crate::tree::{Component, Condition, Path, Pattern, Step, Symbol};
 
-/// Every symbol that a path of this binary's schema uses.
+/// The symbols that many paths have. Decoding one of them allocates nothing.
 pub(crate) const SCHEMA_WORDS: &[&str] = &[
     ROOT,
     VHOSTS,
@@ -24,6 +24,9 @@ pub(crate) const SCHEMA_WORDS: &[&str] = &[
     MQTT_SESSIONS,
     MQTT_SHARES,
     MQTT_RETAINED,
+    MQTT_WILLS,
+    MQTT_TAKEOVERS,
+    MQTT_ASSIGNMENTS,
 ];
 
 const ROOT: &str = "warren";

@@ -26,7 +26,7 @@ mod transaction;
 mod watch_index;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use warren_proto::ids::Reference;
 
@@ -232,11 +232,4 @@ fn diff(at: &mut Vec<Component>, old: Option<&Arc<Node>>, new: Option<&Arc<Node>
         diff(at, child(old).as_ref(), child(new).as_ref(), changes);
         at.pop();
     }
-}
-
-/// Words of the schema share one allocation each.
-fn interned(word: &str) -> Arc<str> {
-    static WORDS: LazyLock<BTreeSet<Arc<str>>> =
-        LazyLock::new(|| crate::records::SCHEMA_WORDS.iter().map(|word| Arc::from(*word)).collect());
-    WORDS.get(word).cloned().unwrap_or_else(|| Arc::from(word))
 }

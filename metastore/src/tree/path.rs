@@ -1,8 +1,11 @@
 //! Components and paths.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
+
+use crate::records::SCHEMA_WORDS;
 
 /// Components in a path, at most.
 pub const MAX_DEPTH: usize = 32;
@@ -13,15 +16,16 @@ pub const MAX_NAME: usize = 65_535;
 /// Bytes in a symbol, at most.
 const MAX_SYMBOL: usize = 64;
 
-/// A fixed word of the schema, such as `vhosts` or `queue`.
+/// A fixed word of the schema, such as `vhosts` or `queue`. Known words are borrowed, since every thread clones them
+/// and would contend for a reference count.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Symbol(Arc<str>);
+pub struct Symbol(Cow<'static, str>);
 
 impl Ord for Symbol {
-    /// Most comparisons are of the common beginning of two paths, whose words share their allocations.
+    /// Most comparisons are of the common beginning of two paths, whose words are in the same place.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
+        if std::ptr::eq(self.as_str(), other.as_str()) { Ordering::Equal } else { self.0.cmp(&other.0) }
     }
 }
 
@@ -35,14 +39,17 @@ impl PartialOrd for Symbol {
 impl Symbol {
     /// The symbol of this word, or `None` where it is not 1 to 64 bytes of `a-z`, `0-9` and `_`.
     pub fn new(word: &str) -> Option<Self> {
+        if let Some(known) = SCHEMA_WORDS.iter().find(|known| **known == word) {
+            return Some(Symbol::of_schema(known));
+        }
         let fits = (1..=MAX_SYMBOL).contains(&word.len());
         let plain = word.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
-        (fits && plain).then(|| Symbol(super::interned(word)))
+        (fits && plain).then(|| Symbol(Cow::Owned(word.to_owned())))
     }
 
     /// A word that the schema itself defines.
     pub(crate) fn of_schema(word: &'static str) -> Self {
-        Symbol(super::interned(word))
+        Symbol(Cow::Borrowed(word))
     }
 
     /// The word.
@@ -235,6 +242,13 @@ mod tests {
         assert!(Component::name("a") < Component::name("b"));
         let up = Path::new(vec![symbol]);
         assert!(up < up.child(Component::name("")));
+    }
+
+    #[test]
+    fn an_unknown_word_sorts_among_the_known_ones() {
+        let words = ["queue", "queuer", "queues"].map(|word| Symbol::new(word).unwrap());
+        assert!(words.is_sorted_by(|a, b| a < b));
+        assert_eq!(size_of::<Component>(), 3 * size_of::<usize>());
     }
 
     #[test]
