@@ -74,7 +74,7 @@ impl Connection {
         self.session.tick(&mut outputs);
         self.take_outputs(outputs)?;
         self.check_session()?;
-        self.will.iter().try_for_each(|will| self.check_will(will))?;
+        self.watch_will()?;
         self.detached |= self.has_lost_transient_share();
         self.tick_assignments();
         self.registration.report_qos2_flows(self.flows.unfinished_qos2() as u64);

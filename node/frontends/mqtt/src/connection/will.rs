@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use warren_broker::clock::now_ms;
 use warren_broker::feature_flags::Release;
 use warren_broker::{PublishOptions, Publisher};
@@ -20,8 +21,8 @@ use super::open::will_delay;
 use super::{Connection, queued};
 use crate::fault::Fault;
 use crate::flows::Identity;
-use crate::held_wills;
 use crate::retained::STORE_TIMEOUT;
+use crate::{held_wills, sweeper};
 
 /// Bytes of a will that can be stored. The rest of a record is for its other fields.
 const MAX_STORED: usize = MAX_PAYLOAD - 4096;
@@ -31,6 +32,8 @@ pub struct Will {
     /// In seconds.
     pub delay: u32,
     storage: Storage,
+    /// When the timer last looked who owns the stored copy.
+    checked_at: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,7 +60,7 @@ impl Connection {
                 Err(fault) => tracing::info!(client_id = &*self.client_id, reason = fault.text, "will not stored"),
             }
         }
-        self.will = Some(Box::new(Will { message, delay: will_delay(connect), storage }));
+        self.will = Some(Box::new(Will { message, delay: will_delay(connect), storage, checked_at: Instant::now() }));
     }
 
     /// Another node cannot ask a token or a backend about this client, so only a will that is allowed now is stored.
@@ -99,9 +102,18 @@ impl Connection {
         (owner == self.session.id()).then(|| MqttWill::delete(vhost, &self.client_id, revision))
     }
 
+    /// Runs [`check_will`](Self::check_will) no more often than the sweeps that take wills over.
+    pub(super) fn watch_will(&mut self) -> Result<(), Fault> {
+        let Some(will) = self.will.as_mut().filter(|will| will.checked_at.elapsed() >= sweeper::INTERVAL) else {
+            return Ok(());
+        };
+        will.checked_at = Instant::now();
+        self.will.iter().try_for_each(|will| self.check_will(will))
+    }
+
     /// Fails if this connection no longer owns its stored will. Subscribers may then believe that the client is offline,
     /// until it connects again.
-    pub(super) fn check_will(&self, will: &Will) -> Result<(), Fault> {
+    fn check_will(&self, will: &Will) -> Result<(), Fault> {
         let owner = || MqttWill::owner_of(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, &self.client_id);
         if will.storage != Storage::Stored || owner().is_some_and(|(owner, _)| owner == self.session.id()) {
             return Ok(());
