@@ -202,6 +202,15 @@ fn a_node_does_not_start_empty_beside_its_data_under_another_host_name() {
 }
 
 #[test]
+fn the_check_of_a_blank_node_names_what_stops_its_first_boot() {
+    let cluster = Setup::new().lay_out(1);
+    cluster[0].configure(|text| format!("{text}\ndefault_user = admin\n"));
+    let check = cluster[0].server_command().arg("--check").output().unwrap();
+    assert_eq!(check.status.code(), Some(78), "{check:?}");
+    assert!(String::from_utf8_lossy(&check.stderr).contains("set default_pass"), "{check:?}");
+}
+
+#[test]
 fn commands_take_the_name_from_the_env_file_and_a_new_node_names_the_data_beside_it() {
     let mut cluster = Setup::new().lay_out(1);
     let node = &mut cluster[0];

@@ -13,6 +13,7 @@ use crate::boot::definitions::ReadError;
 use crate::boot::first_boot::FirstBootError;
 use crate::data_dir::DataDirError;
 use crate::process::exit::Exit;
+use crate::server::exposure::NarrowedPort;
 use crate::server::listeners::ListenError;
 use crate::server::readiness::NotReady;
 
@@ -50,6 +51,11 @@ pub enum BootError {
     Listen(#[from] ListenError),
     #[error("the cluster is not ready for this release: {0}")]
     NotReady(#[from] NotReady),
+    #[error(
+        "the next boot would cut off clients ({connections} connected): {port}. If that is meant, give this listener \
+         its own address, or `none`"
+    )]
+    PortInUse { port: NarrowedPort, connections: usize },
 }
 
 impl BootError {
@@ -70,6 +76,7 @@ impl BootError {
             | StreamsLeftBehind { .. }
             | FirstBoot(_)
             | NotReady(_)
+            | PortInUse { .. }
             | Identity(_)
             | UnreadableDefinitions(_)
             | Import(_) => Exit::Config,

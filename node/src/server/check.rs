@@ -13,14 +13,17 @@ use serde::{Deserialize, Serialize};
 use warren_broker::definitions::Rehearsal;
 use warren_broker::secret_rotation::Fingerprints;
 
-use super::readiness;
-use super::running_node::RunningNode;
+use super::affected_objects::Objects;
+use super::changed_defaults;
+use super::readiness::{self, PreviousRelease};
+use super::running_node::{QueryError, RunningNode};
 use crate::boot::definitions::Definitions;
 use crate::boot::error::BootError;
 use crate::boot::first_boot;
 use crate::config::Configuration;
 use crate::config::components::node_config;
 use crate::process::exit::Exit;
+use crate::server::exposure::NarrowedPort;
 use crate::server::{app, boot, exposure, listeners};
 use crate::{data_dir, logging};
 
@@ -40,7 +43,7 @@ pub struct NextBoot {
     pub uri_secrets: Option<Fingerprints>,
     /// As [`directories`] gives them.
     pub directories: Vec<String>,
-    /// What could not be checked, and the ports that would close.
+    /// What could not be checked, the ports that would close, and the changed defaults that apply after an upgrade.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The newest machine version that the node would offer.
@@ -77,14 +80,14 @@ pub async fn run(configuration: &Configuration) -> Exit {
 async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError> {
     let Configuration { data_dir: dir, node, settings, .. } = configuration;
     first_boot::check_name(configuration)?;
+    if !data_dir::has_node(&data_dir::node_dir(dir, node)) {
+        first_boot::check(configuration)?;
+    }
+
     let running = RunningNode::find(configuration);
     let mut warnings = Vec::new();
     if let Some(running) = &running {
-        match readiness::obstacle(running).await {
-            Ok(None) => {}
-            Ok(Some(obstacle)) => return Err(obstacle.into()),
-            Err(error) => warnings.push(format!("{node} did not say whether it is ready for this release: {error}")),
-        }
+        check_upgrade(configuration, running, &mut warnings).await?;
     }
     check_definitions(configuration, running.as_ref(), &mut warnings).await?;
     listeners::check(settings)?;
@@ -95,6 +98,7 @@ async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError>
             Ok(held) => {
                 listeners::check_free(settings, &held)?;
                 narrowed.retain(|port| port.is_wider_in(&held));
+                check_unused(&narrowed)?;
             }
             Err(error) => warnings.push(format!("the ports of {node} were not checked: {error}")),
         }
@@ -114,6 +118,48 @@ async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError>
         directories: directories(configuration),
         warnings,
         machine_version: settings.queues.machine_version.0,
+    })
+}
+
+/// If the running node is of the previous release, fails unless it is ready, and warns of the changed defaults.
+async fn check_upgrade(
+    configuration: &Configuration,
+    running: &RunningNode,
+    warnings: &mut Vec<String>,
+) -> Result<(), BootError> {
+    let node = &configuration.node;
+    let unknown = |error: QueryError| format!("{node} did not say whether it is ready for this release: {error}");
+    let previous = PreviousRelease::of(running).await.map_err(|error| warnings.push(unknown(error)));
+    let Ok(Some(previous)) = previous else { return Ok(()) };
+
+    match previous.obstacle(running).await {
+        Ok(None) => {}
+        Ok(Some(obstacle)) => return Err(obstacle.into()),
+        Err(error) => warnings.push(unknown(error)),
+    }
+    readiness::check_disk(configuration)?;
+
+    let mut changes = changed_defaults::list(configuration, running, &previous).await;
+    match Objects::of(running).await {
+        Ok(objects) => {
+            objects.check_policies()?;
+            changes.extend(objects.warnings(configuration, previous.nodes));
+        }
+        Err(error) => changes.push(format!("queues and shovels may behave differently; not checked: {error}")),
+    }
+    warnings.extend(changes.iter().map(|change| format!("after the upgrade of {node}, {change}")));
+    Ok(())
+}
+
+/// Fails if clients use an address that would close. They would only see a refused connection, without its cause.
+fn check_unused(narrowed: &[NarrowedPort]) -> Result<(), BootError> {
+    if narrowed.is_empty() {
+        return Ok(());
+    }
+    let connected = exposure::connected_addresses();
+    narrowed.iter().try_for_each(|port| match port.count_cut_off(&connected) {
+        0 => Ok(()),
+        connections => Err(BootError::PortInUse { port: port.clone(), connections }),
     })
 }
 

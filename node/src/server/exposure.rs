@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use procfs::net::TcpState;
 use warren_broker::membership::contacts::contacts;
 use warren_broker::membership::identity_file::NodeIdentity;
 use warren_broker::plugins::Plugin;
@@ -40,7 +41,7 @@ fn is_alone(Configuration { data_dir: dir, node, settings, .. }: &Configuration)
 }
 
 /// A port that is closed, or not open on all addresses, although no line says so. Its text names the remedy.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct NarrowedPort {
     port: u16,
     protocol: &'static str,
@@ -54,6 +55,14 @@ impl NarrowedPort {
     /// Whether a node that listens on `held` now has this port open on a further address.
     pub fn is_wider_in(&self, held: &[SocketAddr]) -> bool {
         held.iter().any(|address| address.port() == self.port && !self.ips.contains(&address.ip()))
+    }
+
+    /// How many of the connections with these local addresses could not be made again.
+    pub fn count_cut_off(&self, connections: &[SocketAddr]) -> usize {
+        let covers =
+            |open: &IpAddr, ip: IpAddr| *open == ip || open.is_unspecified() && (open.is_ipv6() || ip.is_ipv4());
+        let ips = connections.iter().filter(|local| local.port() == self.port).map(|local| local.ip().to_canonical());
+        ips.filter(|ip| !self.ips.iter().any(|open| covers(open, *ip))).count()
     }
 }
 
@@ -74,6 +83,13 @@ impl fmt::Display for NarrowedPort {
             ips.join(", ")
         )
     }
+}
+
+/// The local addresses of this machine's TCP connections. The kernel's tables cover every protocol, also those whose
+/// connections a node does not list.
+pub fn connected_addresses() -> Vec<SocketAddr> {
+    let sockets = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
+    sockets.filter(|socket| socket.state == TcpState::Established).map(|socket| socket.local_address).collect()
 }
 
 /// The narrowed ports of the enabled protocols.
@@ -174,6 +190,18 @@ mod tests {
         std::fs::write(own.join("contacts.json"), r#"[{"name": "w2@localhost", "address": "localhost:25673"}]"#)
             .unwrap();
         assert_eq!(peer_ip(&joined), None);
+    }
+
+    #[test]
+    fn only_connections_to_an_address_that_closes_are_cut_off() {
+        let connections = ["127.0.0.1:1883", "[::ffff:127.0.0.1]:1883", "192.0.2.1:1883", "[::1]:1883", "192.0.2.1:22"]
+            .map(|address| address.parse().unwrap());
+        let cut_off = |lines: &str| {
+            let narrowed = narrowed_ports(&load(lines));
+            narrowed.iter().find(|narrowed| narrowed.port == 1883).unwrap().count_cut_off(&connections)
+        };
+        assert_eq!(cut_off(LOOPBACK), 2);
+        assert_eq!(cut_off("listeners.tcp.1 = 0.0.0.0:5672"), 1);
     }
 
     #[test]

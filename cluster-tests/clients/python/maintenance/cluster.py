@@ -101,7 +101,7 @@ class Cluster(ExitStack):
             f"stream.listeners.tcp.1 = {HOST}:{node.stream}",
             f"prometheus.tcp.ip = {HOST}",
             f"prometheus.tcp.port = {node.metrics}",
-            f"mqtt.durable_queue_type = {'quorum' if node is self.nodes[QUORUM_SESSIONS] else 'classic'}",
+            f"mqtt.durable_queue_type = {'quorum' if self.nodes.index(node) == QUORUM_SESSIONS else 'classic'}",
             # The flows cover classic queues both on one node and, through a policy, mirrored.
             "classic_queue.default_replicas = 1",
             *self.extra_settings.get(self.nodes.index(node), []),

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import signal
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -116,6 +117,34 @@ def a_low_limit_is_refused(site: Site, old: Path, new: Path) -> None:
     assert_only_message(vhost, QUEUE)
 
 
+def warnings(node: Node, release: Path) -> list[str]:
+    checked = run_ctl([release, *node.server[1:], "--check"], environment=node.environment, timeout=TIMEOUT)
+    return list(json.loads(checked.stdout).get("warnings", []))
+
+
+def changed_defaults_are_named(site: Site, _old: Path, new: Path) -> None:
+    # A node without peers needs no flag.
+    site.extra_settings[HOME] = [WITHOUT_FLAG]
+    site.grow_to(1)
+    node = site.nodes[HOME]
+    assert warnings(node, new) == []
+
+    node.run("ctl", "add_user", "admin", "guest")
+    [warning] = warnings(node, new)
+    assert "loopback_users.admin = false" in warning
+    node.run("ctl", "change_password", "admin", "chosen")
+
+    # In the previous release, a listener without an address is open on all of them.
+    node.stop(signal.SIGTERM)
+    site.extra_settings[HOME] = [f"mqtt.listeners.tcp.1 = {node.mqtt}"]
+    site.configure(node)
+    site.start(node)
+    [warning] = warnings(node, new)
+    assert f"port {node.mqtt}" in warning
+    with socket.create_connection(("127.0.0.2", node.mqtt)):
+        assert not check(node, new, "would cut off clients")
+
+
 def a_stopped_majority_needs_no_preparation(site: Site, _old: Path, new: Path) -> None:
     # Machine version 4 has no outbox, so the dead letter must move into one when the version rises.
     route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "target"}
@@ -144,4 +173,4 @@ def a_stopped_majority_needs_no_preparation(site: Site, _old: Path, new: Path) -
     await_raised_version(site.nodes[HOME], NODES)
 
 
-STORIES = [a_missing_flag_is_refused, a_low_limit_is_refused, a_stopped_majority_needs_no_preparation]
+STORIES = [a_missing_flag_is_refused, a_low_limit_is_refused, changed_defaults_are_named, a_stopped_majority_needs_no_preparation]
