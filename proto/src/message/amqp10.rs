@@ -5,11 +5,12 @@ use std::collections::HashSet;
 
 use bytes::{Bytes, BytesMut};
 
+use super::annotations::MODIFIED;
 use super::head::{DEAD_LETTERED, DURABLE, Fields, PROTOCOL_AMQP10};
 use super::{Content, Format, Message};
 use crate::amqp10::{Encode, Encoded, Header, Sections, Symbol, Value, descriptor, write_descriptor};
 use crate::amqp091::Property;
-use crate::table::ValueRef;
+use crate::table::{FieldValue, ValueRef};
 
 /// The message annotation with further routing keys.
 pub const CC_ANNOTATION: &str = "x-cc";
@@ -65,8 +66,7 @@ impl Message {
         });
         let Some(mut sections) = self.sections() else {
             let short = added.filter(|(name, _)| u8::try_from(name.len()).is_ok());
-            let headers = short.map(|(name, value)| (name, value.to_header()));
-            return self.with_headers(&headers.collect::<Vec<_>>());
+            return self.with_modified_headers(short);
         };
         let mut all: Vec<(&str, Value<'_>)> = added.collect();
         all.extend(sections.annotations.named());
@@ -75,6 +75,34 @@ impl Message {
         let merged = Encoded::map(|map| all.iter().for_each(|(name, value)| map.entry(Symbol(name), value)));
         sections.annotations = merged.as_map();
         self.with_sections(&sections, self.fields())
+    }
+
+    /// Adds AMQP 1.0 values as headers. A header cannot hold a symbol, a UUID or a timestamp's milliseconds, so such
+    /// values are also kept in [`MODIFIED`] for AMQP 1.0 consumers.
+    fn with_modified_headers<'a>(&self, added: impl Iterator<Item = (&'a str, Value<'a>)>) -> Self {
+        let mut annotations = self.annotations().to_table().unwrap_or_default();
+        let mut originals = annotations.get(MODIFIED).and_then(FieldValue::as_table).cloned().unwrap_or_default();
+        let mut headers = Vec::new();
+        for (name, value) in added {
+            let header = value.to_header();
+            let original = Encoded::new(value).into_bytes();
+            originals.remove(name);
+            if Encoded::new(&header).into_bytes() != original {
+                originals.push(name, FieldValue::ByteArray(original));
+            }
+            headers.push((name, header));
+        }
+        let message = self.with_headers(&headers);
+
+        // Leave a legacy message in its format. It records its deaths in headers, which an annotated one does not.
+        if self.format() == Format::Legacy {
+            return message;
+        }
+        annotations.remove(MODIFIED);
+        if !originals.is_empty() {
+            annotations.push(MODIFIED, originals);
+        }
+        message.with_annotations(&annotations)
     }
 
     /// The counterpart of an AMQP 0-9-1 property that exchanges can hash, if it was published with AMQP 1.0.

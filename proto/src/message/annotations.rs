@@ -37,6 +37,9 @@ pub const HOLDS: &str = "holds";
 pub const MANDATORY_IN: &str = "mandatory-in";
 /// The name of the queue that a cutover has moved the message into, after another broker had delivered it.
 pub const REDELIVERED_IN: &str = "redelivered-in";
+/// A table with the encoded AMQP 1.0 value of each header that a `modified` outcome has added, if the header's type
+/// differs from that value's.
+pub const MODIFIED: &str = "modified";
 /// Present if the publisher said that the message is transient, in a protocol without a delivery mode: by MQTT's QoS 0,
 /// STOMP's `persistent:false`, or a `durable` of false in AMQP 1.0.
 pub const TRANSIENT: &str = "transient";

@@ -13,7 +13,7 @@ use crate::amqp10::{
     write_descriptor, write_map,
 };
 use crate::amqp091::{PropertiesRef, Property};
-use crate::message::annotations::{DEATH_TIMES, RECEIVED_STAMP, is_public};
+use crate::message::annotations::{DEATH_TIMES, MODIFIED, RECEIVED_STAMP, is_public};
 use crate::message::stamps::RECEIVED_ANNOTATION;
 use crate::message::{CC_ANNOTATION, DeliveryCounts, KeysHeader, Message};
 use crate::table::{FieldTable, FieldValue};
@@ -94,9 +94,10 @@ impl Message {
             let deaths = value.as_array().filter(|_| name == "x-death" && self.is_dead_lettered());
             let name = if deaths.is_some() { "x-opt-deaths" } else { name };
             if is_public(name) && !is_address(name) && written.insert(name) {
-                match deaths {
-                    Some(deaths) => write_deaths(deaths, &own, map.key(Symbol(name))),
-                    None => map.entry(Symbol(name), value),
+                match (deaths, original_of(name, value, &own)) {
+                    (Some(deaths), _) => write_deaths(deaths, &own, map.key(Symbol(name))),
+                    (None, Some(original)) => map.entry(Symbol(name), original),
+                    (None, None) => map.entry(Symbol(name), value),
                 }
             }
         }
@@ -106,6 +107,12 @@ impl Message {
             }
         }
     }
+}
+
+/// The value from which a `modified` outcome made this header, unless the header has been replaced since.
+fn original_of<'a>(name: &str, header: &FieldValue, annotations: &'a FieldTable) -> Option<Value<'a>> {
+    let FieldValue::ByteArray(encoded) = annotations.get(MODIFIED)?.as_table()?.get(name)? else { return None };
+    Value::read(&mut &encoded[..]).ok().filter(|value| value.check().is_ok() && value.to_header() == *header)
 }
 
 /// The headers for [`HEADERS_ANNOTATION`], except those that one of the broker's annotations hides.

@@ -1,8 +1,8 @@
 use bytes::{Bytes, BytesMut};
 
-use crate::amqp10::{Sections, Value};
+use crate::amqp10::{Encoded, Sections, Value};
 use crate::amqp091::{Properties, ShortStr};
-use crate::message::{DeliveryCounts, Message, MqttAttributes, MqttEnvelope, Record};
+use crate::message::{DeliveryCounts, Format, Message, MqttAttributes, MqttEnvelope, Record};
 use crate::mqtt::topic::Translation;
 use crate::table::{FieldTable, FieldValue};
 
@@ -69,10 +69,41 @@ fn plain_headers_need_no_annotation() {
 #[test]
 fn the_annotation_of_a_publisher_supplies_no_routing_keys() {
     let forged = FieldTable::new().with("CC", keys("a")).with("BCC", keys("b")).with("list", keys("c")).to_bytes();
-    let encoded = crate::amqp10::Encoded::new(Value::Binary(&forged)).into_bytes();
+    let encoded = Encoded::new(Value::Binary(&forged)).into_bytes();
     let message = read(&record_of(&published(FieldTable::new()))).modified([(&b"x-basic-headers"[..], &encoded[..])]);
     let headers = message.into_amqp091().headers().unwrap().to_table().unwrap();
     assert_eq!(headers, FieldTable::new().with("list", keys("c")));
+}
+
+#[test]
+fn the_annotations_of_modified_keep_their_types_on_an_amqp_0_9_1_message() {
+    let block = Properties::default().to_bytes();
+    let plain = Message::published(Format::Annotated, &mut BytesMut::new(), "e", b"k", &block, false, Bytes::new());
+    let modify = |message: &Message, value: Value<'_>| {
+        message.modified([(&b"x-note"[..], &Encoded::new(value).into_bytes()[..])])
+    };
+    let assert_note = |message: &Message, expected: Value<'_>| {
+        assert_eq!(Sections::parse(&record_of(message)).unwrap().annotations.get("x-note"), Some(expected));
+    };
+
+    // Each outcome replaces the one before, also where both give the same header.
+    let mut message = plain;
+    for value in [
+        Value::Timestamp(1_700_000_000_123),
+        Value::Uuid([7; 16]),
+        Value::Ulong(5),
+        Value::Binary(b"\xff"),
+        Value::Symbol(b"late"),
+        Value::String(b"late"),
+    ] {
+        message = modify(&message, value);
+        assert_note(&message, value);
+        let headers = message.clone().into_amqp091().headers().unwrap().to_table().unwrap();
+        assert_eq!(headers, FieldTable::new().with("x-note", value.to_header()));
+    }
+
+    let replaced = modify(&message, Value::Symbol(b"late")).with_headers(&[("x-note", FieldValue::text("other"))]);
+    assert_note(&replaced, Value::String(b"other"));
 }
 
 #[test]
