@@ -78,6 +78,20 @@ module.exports = {
     await switchTo(ui, 'guest');
   },
 
+  async 'a policymaker who saves a local shovel keeps the user that it runs as'(ui) {
+    const shovel = ['parameters', 'shovel', '/', 'near'];
+    const ends = { 'src-uri': 'amqp://maker:maker@', 'src-queue': 'near-in', 'dest-uri': 'amqp://', 'dest-queue': 'near-out' };
+    await ui.api('PUT', shovel, { value: ends });
+    await switchTo(ui, 'maker');
+    await ui.open('shovels');
+    await ui.click('Edit', ui.card('Definitions'));
+    await ui.fill({ 'dest-uri': 'amqp://maker@' });
+    await ui.submit();
+    assert.deepEqual((await ui.api('GET', shovel)).value, { ...ends, 'dest-uri': 'amqp://maker@' });
+    await ui.api('DELETE', shovel);
+    await switchTo(ui, 'guest');
+  },
+
   async 'saving a form does not bring back what was deleted meanwhile'(ui) {
     const policy = ['policies', '/', 'brief'];
     await ui.api('PUT', policy, { pattern: '^brief$', definition: { 'max-length': 1 } });

@@ -22,6 +22,29 @@ pub fn hide_credentials(value: &mut Value) {
     }
 }
 
+/// Puts back what [`hide_credentials`] removed from the `stored` URIs without a host, wherever `edited` has such a URI
+/// as it was shown. Without its user, the shovel or link would have all permissions in the virtual host.
+///
+/// A URI with a host is never restored: its editor could then use the hidden login for other queues of that broker.
+pub fn restore_local_uris(edited: &mut Value, stored: &Value) {
+    let is_local = |text: &&str| Uri::parse_lazy(text).is_ok_and(|uri| !uri.given.address);
+    for (key, uris) in edited.as_object_mut().into_iter().flatten().filter(|(key, _)| key.ends_with("uri")) {
+        let old = &stored[key];
+        let old = old.as_array().map_or(std::slice::from_ref(old), Vec::as_slice);
+        let mut unused: Vec<&str> = old.iter().filter_map(Value::as_str).filter(is_local).collect();
+
+        let uris = match uris {
+            Value::Array(uris) => uris.as_mut_slice(),
+            uri => std::slice::from_mut(uri),
+        };
+        for uri in uris {
+            if let Some(at) = unused.iter().position(|old| *uri == warren_client::redact_uri(old)) {
+                *uri = unused.remove(at).into();
+            }
+        }
+    }
+}
+
 /// An import stores definitions that are not valid, and in text that is no URI any part may be the password.
 fn hide_unparsable(value: &mut Value) {
     match value {
@@ -49,6 +72,21 @@ mod tests {
         let mut value = json!({"src-uri": ["amqp:/u:p@h", "ampq://u:p@h"], "uri": "u:p@h", "src-queue": "a@b"});
         hide_credentials(&mut value);
         assert_eq!(value, json!({"src-uri": ["[hidden]", "ampq://h"], "uri": "[hidden]", "src-queue": "a@b"}));
+    }
+
+    #[test]
+    fn only_unchanged_uris_without_a_host_get_their_hidden_parts_back() {
+        let stored =
+            json!({"src-uri": "amqp://u:p@/v?heartbeat=1", "dest-uri": ["amqp://u:p@h", "amqp://u@", "amqp://w@"]});
+        let mut edited = stored.clone();
+        hide_credentials(&mut edited);
+        restore_local_uris(&mut edited, &stored);
+        assert_eq!(edited, json!({"src-uri": stored["src-uri"], "dest-uri": ["amqp://h", "amqp://u@", "amqp://w@"]}));
+
+        let changed = json!({"src-uri": "amqp:///other", "dest-uri": "amqp://x@", "uri": "amqp://"});
+        let mut edited = changed.clone();
+        restore_local_uris(&mut edited, &stored);
+        assert_eq!(edited, changed);
     }
 
     #[test]

@@ -34,7 +34,7 @@ mod tls;
 mod unroutable;
 mod worker;
 
-pub use credentials::hide_credentials;
+pub use credentials::{hide_credentials, restore_local_uris};
 pub use job::Kind;
 pub use problem::InvalidDefinition;
 pub use rpc::{COMMAND, serve};

@@ -76,11 +76,19 @@ async fn get(call: Call) -> Result {
 
 async fn put(call: Call) -> Result {
     let component = writable_component(&call)?;
-    let value = call.json()?.value("value")?.clone();
+    let mut value = call.json()?.value("value")?.clone();
     let existed = !selected(&call).await?.is_empty();
     if component == OPERATOR_POLICY {
         let edit = PolicyEdit::Set(operator_policy(call.param("vhost"), call.param("name"), &value)?);
         return change(&call, Kind::Operator, edit).await?.map_or_else(|| stored(existed), Ok);
+    }
+
+    // A user who has read the parameter without its credentials cannot send them back.
+    if existed && call.actor().require_administrator().is_err() {
+        let all = policies::parameters(&call.broker, call.param("vhost"))?;
+        if let Some(old) = all.iter().find(|one| one.component == component && one.name == call.param("name")) {
+            warren_shovel::restore_local_uris(&mut value, &old.value);
+        }
     }
     call.broker
         .parameters()

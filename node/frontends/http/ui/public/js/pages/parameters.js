@@ -32,7 +32,8 @@ export function parseUris(text) {
 
 /**
  * The text with which a URI's field starts. The API gives the credentials only to administrators, so for other users
- * the field of a remote broker starts empty: saving what they got would remove the credentials.
+ * the field of a remote broker starts empty: saving what they got would remove the credentials. The API keeps those of
+ * an unchanged URI of this cluster.
  * @param {unknown} value
  */
 function initialUris(value) {
@@ -62,10 +63,11 @@ const dropsCredentials = (edited, stored) => {
   return before.some(hasCredentials) && bare.some((uri) => !before.includes(uri));
 };
 
-const hiddenPartsNote = () =>
-  hasRole("administrator")
+/** @param {unknown[]} uris */
+const hiddenPartsNote = (uris) =>
+  hasRole("administrator") || uris.flat().every(isLocal)
     ? note("The credentials and options of a URI are hidden. If you change the URI, enter them again.")
-    : notice("warn", "Saving removes the hidden credentials and options of every URI, unless you enter them again.");
+    : notice("warn", "Saving removes the hidden credentials and options of each URI with a host, unless you enter them again.");
 
 /** @type {(resource: string, parameter: Api.Parameter, shortcuts: Record<string, string>) => void} */
 const edit = (resource, { name, value }, shortcuts) => {
@@ -79,7 +81,7 @@ const edit = (resource, { name, value }, shortcuts) => {
   openForm({
     title: `Edit ${name}`,
     verb: "Save",
-    fields: () => [uriKeys.map(uriField), hiddenPartsNote(), editor.view(shortcuts)],
+    fields: () => [uriKeys.map(uriField), hiddenPartsNote(uriKeys.map((key) => value[key])), editor.view(shortcuts)],
     assess: async (texts) => {
       const risks = uriKeys.filter((key) => dropsCredentials(editedUris(texts[key], value[key]), value[key]));
       return { view: risks.map((key) => notice("bad", `The new ${key} has no user name and password.`)), risks };
