@@ -200,6 +200,8 @@ pub enum Script {
     DrainBesideBacklog,
     /// A node refuses a drain while a client is held behind its publishes for a restarting node
     DrainBesideHeldClient,
+    /// A node refuses a drain while an alarm blocks one of its clients
+    DrainBesideBlockedClient,
     /// A client of a slow queue does not count as held, although another client has a publish for a restarting node
     DrainBesideBusyClient,
     /// Commits, a shovel's refusals, deduplication keys and exports fill their accounts, and nothing is lost
@@ -344,6 +346,7 @@ impl Script {
             Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
             Script::DrainBesideBacklog => leavers::pressure::drain_beside_backlog(&world).await,
             Script::DrainBesideHeldClient => leavers::pressure::drain_beside_held_client(&world).await,
+            Script::DrainBesideBlockedClient => leavers::pressure::drain_beside_blocked_client(&world).await,
             Script::DrainBesideBusyClient => leavers::pressure::drain_beside_busy_client(&world).await,
             Script::FullAccounts => crate::bounds::services::fill_accounts(&world).await,
             Script::ExportWithoutRoom => crate::bounds::exports::without_room(&world).await,

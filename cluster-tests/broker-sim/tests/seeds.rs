@@ -544,6 +544,11 @@ fn a_backlog_obeys_alarms_and_outlasts_a_drain() {
 }
 
 #[test]
+fn a_drain_discards_no_publish_of_a_blocked_client() {
+    passes("run 1 --script drain-beside-blocked-client");
+}
+
+#[test]
 fn a_busy_client_does_not_hold_up_a_drain() {
     passes("run 1 --script drain-beside-busy-client");
 }

@@ -111,6 +111,34 @@ fn a_node_that_starts_is_in_service_and_one_alone_can_be_drained() {
 }
 
 #[test]
+fn a_blocked_client_is_closed_only_on_request() {
+    let cluster = Cluster::start(1);
+    let node = &cluster[0];
+    let runtime = runtime();
+    let blocked_client = || {
+        let (connection, channel) = runtime.block_on(amqp::confirm_channel(node)).unwrap();
+        node.ctl_ok(&["set_disk_free_limit", "1000000GB"]);
+        runtime.block_on(amqp::publish_unconfirmed(&channel, "any", b"waits"));
+        wait_for("the client to be blocked", SOON, || {
+            let connections = node.ctl_rows(&["list_connections", "state"])?;
+            connections.iter().any(|connection| connection["state"] == "blocked").then_some(())
+        });
+        (connection, channel)
+    };
+
+    let _client = blocked_client();
+    let refused = node.ctl(&["rolling_restart", "--accept-pause"]);
+    assert_eq!(refused.status.code(), Some(69), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--close-blocked"), "{refused:?}");
+    node.ctl_ok(&["rolling_restart", "--accept-pause", "--close-blocked"]);
+
+    let _client = blocked_client();
+    let drained = node.ctl(&["drain", "--close-blocked"]);
+    let warned = String::from_utf8_lossy(&drained.stderr).contains("their waiting publishes were not taken");
+    assert!(drained.status.success() && warned, "{drained:?}");
+}
+
+#[test]
 fn a_node_that_cannot_be_marked_is_not_drained() {
     let mut cluster = Setup::new().line("metadata_store.default_timeout = 2000").start(3);
     cluster[1].stop(Stop::Kill);

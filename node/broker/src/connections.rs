@@ -281,12 +281,17 @@ impl Connection {
         self.hold.lock().as_ref().map(|hold| hold.reason)
     }
 
+    /// Whether an alarm or a quota keeps the node from reading the client's publishes. That never applies to AMQP 1.0,
+    /// whose session windows close while its socket is still read.
+    pub fn is_blocked(&self) -> bool {
+        self.hold_reason().is_some_and(HoldReason::blocks) && self.info.container_id.is_none()
+    }
+
     /// Its state in RabbitMQ's words. Under an alarm or at a quota, a connection is `blocking` until it
     /// publishes, and then `blocked`.
     pub fn state(&self, blockers: crate::quota::Blockers) -> &'static str {
         match self.hold_reason() {
-            // An AMQP 1.0 connection is never `blocked`: its session windows close, and its socket is still read.
-            Some(reason) if reason.blocks() && self.info.container_id.is_none() => "blocked",
+            _ if self.is_blocked() => "blocked",
             _ if !blockers.is_empty() => "blocking",
             Some(reason) if !reason.blocks() => "flow",
             Some(_) | None => "running",

@@ -9,6 +9,7 @@ use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::alarms::{DiskLimit, MemoryLimit};
+use warren_management::maintenance::BlockedClients;
 use warren_management::node::{self, ListenerInfo, NOT_APPLICABLE};
 use warren_management::wire::{DOCUMENT, Request};
 use warren_management::{App, Process, Result, events, lifecycle, maintenance};
@@ -38,7 +39,7 @@ pub async fn drain(state: &NodeState, request: &Request) -> CommandResult {
         broker.maintenance().expect_back();
     }
 
-    reply(maintenance::drain(state, OPERATOR).await)
+    reply(maintenance::drain(state, OPERATOR, BlockedClients::of(request)).await)
 }
 
 /// `is_running`.

@@ -15,6 +15,7 @@ use warren_broker::Broker;
 use warren_broker::secret_rotation::{self, Fingerprints};
 use warren_management::health::{self, Affected, Health, Pauses};
 use warren_management::history::Operation;
+use warren_management::maintenance::{self, BlockedClients};
 use warren_management::peer_commands::{PeerCommand, plain};
 use warren_management::wire::Request;
 use warren_management::{Process, Progress, Result, Transition, peers};
@@ -267,7 +268,7 @@ async fn advance(state: &NodeState, request: &Request) -> Result<Stage> {
     }
     let checked = async {
         check(state).await?;
-        warren_management::maintenance::await_publishes(broker, "A restart would lose them").await
+        maintenance::await_publishes(broker, BlockedClients::of(request), "A restart would lose them").await
     };
     if let Err(error) = checked.await {
         broker.maintenance().withdraw_stop();

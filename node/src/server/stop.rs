@@ -7,6 +7,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use warren_broker::Broker;
 use warren_discovery::Registration;
 use warren_management::history::Recorder;
+use warren_management::maintenance::{self, BlockedClients};
 use warren_management::{App, Process, Transition};
 
 use super::{Server, app, notify};
@@ -57,7 +58,8 @@ impl Server {
 pub(super) async fn drain(state: &NodeState, signals: &mut Signals) -> Transition {
     tracing::info!(binary = %app::INSTALLED.display(), "restarting with the installed binary");
     let draining = async {
-        let Err(error) = warren_management::maintenance::drain(state, crate::admin::OPERATOR).await else { return };
+        // The step that asked for this restart has already checked for blocked clients.
+        let Err(error) = maintenance::drain(state, crate::admin::OPERATOR, BlockedClients::Close).await else { return };
         // Restart anyway, since the shutdown also closes clients and transfers leaders. But it would give up backlogs.
         tracing::warn!(%error, "failed to drain before the restart");
         if let Ok(broker) = state.broker() {

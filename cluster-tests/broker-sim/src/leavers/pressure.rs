@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use warren_broker::HoldReason;
-use warren_management::maintenance;
+use warren_management::Actor;
+use warren_management::maintenance::{self, BlockedClients};
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::BasicQos;
 
@@ -66,6 +67,26 @@ pub async fn drain_beside_held_client(world: &World) -> Attempt {
     Ok(())
 }
 
+/// A drain refuses to close a client that an alarm blocks, and succeeds once the node has taken its publishes.
+pub async fn drain_beside_blocked_client(world: &World) -> Attempt {
+    const UPLOAD_COUNT: u64 = 25;
+    Queue::new(UPLOADS, QueueKind::Classic, 1).declare_at(AWAY).await?;
+    raise_alarm(world, 25_000).await?;
+
+    let mut blocked = connect_without_heartbeats(HOLDER).await?;
+    (0..UPLOAD_COUNT).for_each(|_| publish(&mut blocked, "", UPLOADS, &"upload".into()));
+    assert!(timeout(Duration::from_secs(1), blocked.call(BasicQos::default())).await.is_err(), "it was not blocked");
+    let refusal = drain(world, HOLDER).await.err().ok_or("the node was drained with a blocked client")?.to_string();
+    assert!(refusal.contains("an alarm or a quota blocks 1 "), "{refusal}");
+
+    await_alarm(world, false).await?;
+    drain(world, HOLDER).await?;
+    let listeners = world.nodes[HOLDER].borrow().listeners().ok_or("the node is down")?;
+    world.operate(HOLDER, |_| async move { maintenance::revive(&*listeners, &Actor::Operator).await }).await?;
+    assert_eq!(world.queue_stats(UPLOADS).await?.ready, UPLOAD_COUNT);
+    Ok(())
+}
+
 /// One client has a publish for a restarting node but is not held, and another is held only by a slow queue. Closing
 /// them discards no input that waits for that node, so the check that precedes a drain passes.
 pub async fn drain_beside_busy_client(world: &World) -> Attempt {
@@ -79,7 +100,11 @@ pub async fn drain_beside_busy_client(world: &World) -> Attempt {
     (0..100).for_each(|_| publish(&mut busy, "", JOBS, &vec![0; 10_000].into()));
     assert!(timeout(Duration::from_secs(1), busy.call(BasicQos::default())).await.is_err(), "it was not held");
 
-    world.operate(HOLDER, |broker| async move { maintenance::await_publishes(&broker, "No drain").await }).await?;
+    world
+        .operate(HOLDER, |broker| async move {
+            maintenance::await_publishes(&broker, BlockedClients::Refuse, "No drain").await
+        })
+        .await?;
     let (broker, _) = world.nodes[HOLDER].borrow().broker().ok_or("the node is down")?;
     let connections = broker.connections().list();
     let is_busy = connections.iter().any(|connection| connection.hold_reason() == Some(HoldReason::Queues));

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::sleep;
+use warren_management::maintenance::BlockedClients;
 use warren_management::queues::Selector;
 use warren_management::relocation::{self, State, Wish};
 use warren_management::{Actor, maintenance};
@@ -92,7 +93,11 @@ pub async fn drain(world: &World, node: usize) -> Attempt {
     world.rush_ends_at.set(now() + 500);
     world.health.borrow_mut().note(Incident::LeaderMoved, node);
     let listeners = world.nodes[node].borrow().listeners().ok_or("the node is down")?;
-    world.operate(node, |_| async move { maintenance::drain(&*listeners, &Actor::Operator).await.map(drop) }).await
+    world
+        .operate(node, |_| async move {
+            maintenance::drain(&*listeners, &Actor::Operator, BlockedClients::Refuse).await.map(drop)
+        })
+        .await
 }
 
 async fn relocate(world: &World, asked: usize, wish: Wish) -> Attempt {

@@ -41,8 +41,11 @@ pub const COMMANDS: &[Command] = &[
     )
     .of(UPGRADE)
     .about("Enters maintenance mode: closes clients and transfers leaders")
-    .options(&["restarting"])
-    .meanings(&[("restarting", "Declares that the next stop is a restart, so that peers keep messages for the node")])
+    .options(&["restarting", "close-blocked"])
+    .meanings(&[
+        ("restarting", "Declares that the next stop is a restart, so that peers keep messages for the node"),
+        ("close-blocked", "Closes clients that an alarm or a quota blocks, and gives up their unread publishes"),
+    ])
     .runs(&async |c| node::drain(c.state, c.request).await),
     command(
         "revive",
@@ -63,12 +66,13 @@ pub const COMMANDS: &[Command] = &[
     .of(UPGRADE)
     .within(600)
     .about("Restarts all nodes in turn, with the installed binary and configuration")
-    .options(&["accept-pause", "wait-for-consumers", "accept-lost-consumers"])
+    .options(&["accept-pause", "wait-for-consumers", "accept-lost-consumers", "close-blocked"])
     .defaults(&[("wait-for-consumers", "60")])
     .meanings(&[
         ("accept-pause", "Lets queues and metadata without a spare voter pause while their nodes restart"),
         ("wait-for-consumers", "Seconds that consumers have to come back after each node, at most `--timeout`"),
         ("accept-lost-consumers", "Warns of queues whose consumers do not come back, and goes on"),
+        ("close-blocked", "Closes clients that an alarm or a quota blocks, and gives up their unread publishes"),
     ]),
     command(
         "post_upgrade",

@@ -110,6 +110,7 @@ const OPTIONS: &[(&str, Option<char>, bool)] = &[
     ("only-down", None, false),
     ("accept-pause", None, false),
     ("accept-lost-consumers", None, false),
+    ("close-blocked", None, false),
     ("wait-for-consumers", None, true),
     ("description", None, true),
     ("tags", None, true),

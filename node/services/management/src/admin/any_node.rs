@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::maintenance::BlockedClients;
 use crate::peer_commands::{
     DRAIN, LOCAL_LOGIN_SOURCES, LOCAL_RESET_HISTORY, LOCAL_RESET_LOGINS, MEMORY_BREAKDOWN, REVIVE,
 };
@@ -52,7 +53,7 @@ pub async fn run(process: &dyn Process, actor: &Actor, node: &str, operation: Op
     match operation {
         Operation::MemoryBreakdown => return Ok(json!(node::memory_breakdown(process).await?)),
         Operation::LoginSources => return Ok(logins::by_source(broker).into()),
-        Operation::Drain => return Ok(json!(maintenance::drain(process, actor).await?)),
+        Operation::Drain => return Ok(json!(maintenance::drain(process, actor, BlockedClients::Refuse).await?)),
         Operation::Revive => maintenance::revive(process, actor).await?,
         Operation::ResetHistory => broker.stats().reset_history(),
         Operation::ResetLogins => logins::reset(broker),

@@ -9,6 +9,7 @@ use warren_broker::events::EventKind;
 use warren_broker::{Broker, CloseReason, HoldReason};
 use warren_proto::table::FieldTable;
 
+use crate::wire::Request;
 use crate::{Actor, Code, Error, Process, ProcessFuture, Result};
 
 /// How long clients may take to complete the close handshake. Their commits finish first.
@@ -25,6 +26,24 @@ const STOP_HOOK_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKLOG_PATIENCE: Duration = Duration::from_secs(10);
 /// Queues that a drain names as still led by the node.
 const MAX_NAMED: usize = 100;
+/// The option of `drain` and `rolling_restart` that selects [`BlockedClients::Close`].
+pub const CLOSE_BLOCKED: &str = "close-blocked";
+
+/// What a drain does about clients that an alarm or a quota blocks. Closing them discards their unread publishes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BlockedClients {
+    /// The drain is refused unless their block ends soon.
+    Refuse,
+    /// They are closed like all other clients.
+    Close,
+}
+
+impl BlockedClients {
+    /// The choice that a command makes with or without [`CLOSE_BLOCKED`].
+    pub fn of(request: &Request) -> Self {
+        if request.flag(CLOSE_BLOCKED) { Self::Close } else { Self::Refuse }
+    }
+}
 
 /// The part of a [`Process`] that maintenance mode uses. A simulated node has only this part.
 pub trait Drainable: Sync {
@@ -71,7 +90,7 @@ pub struct Drained {
 
 /// Marks the node as under maintenance, then closes its clients and transfers its leaders as far as possible.
 #[warren_env::boxed]
-pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result<Drained> {
+pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor, blocked: BlockedClients) -> Result<Drained> {
     actor.require_administrator()?;
     process.require_client_listeners()?;
     let broker = process.broker()?;
@@ -82,7 +101,7 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
 
     // An operator's drain is refused before it has changed anything. A stop hook's node stops anyway.
     if broker.maintenance().stopping_since().is_none() {
-        await_publishes(broker, "The node was not drained").await?;
+        await_publishes(broker, blocked, "The node was not drained").await?;
     }
 
     let mut drained = broker.maintenance().drained().lock().await;
@@ -114,8 +133,7 @@ pub async fn drain(process: &(impl Drainable + ?Sized), actor: &Actor) -> Result
 
 /// The number of connections that an alarm or a quota blocks.
 fn count_blocked(broker: &Broker) -> usize {
-    let connections = broker.connections().list();
-    connections.iter().filter(|connection| connection.hold_reason().is_some_and(HoldReason::blocks)).count()
+    broker.connections().list().iter().filter(|connection| connection.is_blocked()).count()
 }
 
 /// Whether a client is held behind publishes for an absent node. Clients of busy queues show the same hold reason, but
@@ -136,27 +154,41 @@ fn has_held_client(broker: &Broker) -> bool {
     })
 }
 
-/// Waits while clients are held behind publishes for an absent node. Closing them would discard the rest of their input.
-async fn await_held_clients(broker: &Broker, consequence: &str) -> Result<()> {
+/// Waits while clients are blocked, or held behind publishes for an absent node. Closing them would discard the rest of
+/// their input.
+async fn await_held_clients(broker: &Broker, blocked: BlockedClients, consequence: &str) -> Result<()> {
     let deadline = Instant::now() + BACKLOG_PATIENCE;
-    while has_held_client(broker) {
+    loop {
+        let error = if has_held_client(broker) {
+            refusal("clients of this node have sent publishes that wait for an unavailable queue", consequence)
+        } else if blocked == BlockedClients::Refuse
+            && let count @ 1.. = count_blocked(broker)
+        {
+            // An alarm may end only with a restart, and a quota is in its tenant's hands, so name the way out.
+            let text = format!(
+                "an alarm or a quota blocks {count} of this node's connections, which may have unread publishes. \
+                 {consequence}: clear the alarm or raise the quota, or give them up with --{CLOSE_BLOCKED}"
+            );
+            Error::new(Code::Unavailable, text)
+        } else {
+            return Ok(());
+        };
+
         if Instant::now() >= deadline {
-            let cause = "clients of this node have sent publishes that wait for an unavailable queue";
-            return Err(refusal(cause, consequence));
+            return Err(error);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 fn refusal(cause: &str, consequence: &str) -> Error {
     Error::new(Code::Unavailable, format!("{cause}. {consequence}: try again once that has ended"))
 }
 
-/// Waits until closing the node's clients and stopping it would lose no publish for an absent node. If it still would,
-/// the error ends with `consequence`.
-pub async fn await_publishes(broker: &Broker, consequence: &str) -> Result<()> {
-    await_held_clients(broker, consequence).await?;
+/// Waits until closing the node's clients and stopping it would lose no waiting publish. If it still would, the error
+/// names the `consequence`.
+pub async fn await_publishes(broker: &Broker, blocked: BlockedClients, consequence: &str) -> Result<()> {
+    await_held_clients(broker, blocked, consequence).await?;
     await_backlogs(broker, consequence).await
 }
 
