@@ -36,7 +36,8 @@ impl Health {
             ),
             None => (
                 "They get their replicas a few at a time, while three nodes are in service and all nodes have the \
-                 memory and twice a queue's size in disk space to spare. Watch them with:",
+                 memory and twice a queue's size in disk space to spare. A queue also waits while its dead letters wait \
+                 for a full target. Watch them with:",
                 format!("warren ctl list_queues -p {} name conversion members", super::rules::quoted(vhost)),
             ),
         };
