@@ -53,6 +53,8 @@ pub fn shorten(run: &mut Options, seconds: u64) {
 
 /// Faults begin early and come often, so that a short run has some.
 const OFTEN: &str = "--time-before-partition 3 --partition-duration 8 --nemesis-interval 6";
+/// A wipe keeps other faults away until its node has caught up. On a slow host, it could so keep out all of them.
+const IN_TURNS: &str = "--fault-duration 3 --fault-spacing 6";
 /// Cuts last so long that in their last seconds not even a second may pass without a confirm.
 const LONG_CUTS: &str = "--time-before-partition 3 --partition-duration 16";
 /// The same with time for several changes of bindings.
@@ -83,8 +85,8 @@ const CI: &[(&str, &str)] = &[
     ("--workload migrate,meta-set,queue --nemesis kill --rate 10 --time-limit 30", OFTEN),
     ("--workload classic --nemesis kill-all --rate 20 --time-limit 20 --calm 0", OFTEN),
     (
-        "--workload classic --nemesis kill,wipe --node-setting classic_queue.default_replicas=3 --rate 20 --time-limit 25 --calm 0",
-        OFTEN,
+        "--workload classic --nemesis kill,wipe --node-setting classic_queue.default_replicas=3 --rate 20 --time-limit 30 --calm 0",
+        IN_TURNS,
     ),
     ("--workload classic --nemesis power-loss-all --rate 20 --time-limit 20 --calm 0", OFTEN),
     (
