@@ -65,12 +65,13 @@ def test_jobs_end_when_their_user_is_demoted(case):
 
 
 def test_an_import_of_definitions_ends_when_its_user_is_deleted(case):
-    # Each of these is a write of its own.
-    limits = [{"component": "vhost-limits", "name": "limits", "value": {"max-queues": 100 + n}} for n in range(20_000)]
+    # Each of these is a write of its own, and all are planned before the first one.
+    limits = [{"component": "vhost-limits", "name": "limits", "value": {"max-queues": 100 + n}} for n in range(5_000)]
     add_user(case, "ida", "administrator")
     with ThreadPoolExecutor() as pool:
         reply = pool.submit(call, case, "POST", "definitions/{}", {"parameters": limits, "queues": [{"name": "last"}]}, "ida")
-        becomes(lambda: bool(json.load(call(case, "GET", "vhost-limits/{}"))), True)
+        becomes(lambda: reply.done() or bool(json.load(call(case, "GET", "vhost-limits/{}"))), True)
+        assert not reply.done(), reply.result().read()
         change(case, "DELETE", "users/ida")
         assert reply.result().status == 401
     assert call(case, "GET", "queues/{}/last").status == 404
