@@ -102,7 +102,7 @@ fn the_broker_outlasts_the_child_of_a_shell_that_a_signal_has_ended() {
 #[test]
 fn in_a_container_a_signal_is_passed_on_although_the_session_and_the_group_began_outside() {
     let mut container = Command::new("unshare");
-    container.args(["--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
+    container.args(["--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
     let hang_up = "until grep -qs ready notes; do sleep 0.1; done; kill -HUP $!; wait $!";
     let mut run = Run::start_with(container, &format!(r#""$WARREN" try -- {WORKER} & {hang_up}"#));
     assert_eq!((run.status(), run.read("notes").as_str()), (Some(0), "ready SIGHUP done"));
