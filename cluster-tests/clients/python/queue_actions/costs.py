@@ -1,9 +1,12 @@
 """What changes of arguments, removals of policies and imports cost a queue, and what they say about that."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
+from harness.api import send
 from harness.ctl import run_ctl
 from mqtt.case import Case, becomes, equal
 
@@ -138,6 +141,23 @@ def test_clearing_a_policy_has_a_preview(case: Case) -> None:
 
     ctl(case, "clear_policy", "roomy", "--force")
     becomes(lambda: [case.depth(queue) for queue in KINDS], [2, 2])
+
+
+def test_changes_of_policies_through_different_nodes_see_each_other(case: Case) -> None:
+    def request(number: int, method: str, name: str, body: Table | None = None) -> int:
+        port = case.nodes[number % len(case.nodes)]["http"]
+        return send(port, method, f"policies/{quote(case.vhost, safe='')}/{name}", body).status
+
+    filled(case, 9)
+    roomy = policy("", {"max-length": 50}, 1)
+    with ThreadPoolExecutor(30) as pool:
+        equal(set(pool.map(lambda number: request(number, "PUT", f"roomy-{number}", roomy), range(30))), {201})
+        equal(request(0, "PUT", "tight", policy("", {"max-length": 2})), 201)
+
+        # Each policy can go, as long as another one outranks the tight one.
+        statuses = pool.map(lambda number: request(number, "DELETE", f"roomy-{number}"), range(30))
+        equal(sorted(statuses), [204] * 29 + [409])
+    equal([drain(case, queue) for queue in KINDS], [list(range(9))] * 2)
 
 
 def test_an_import_sets_policies_and_arguments_in_one_step(case: Case, tmp_path: Path) -> None:

@@ -10,6 +10,8 @@ use warren_cluster::policy::{Backlog, Kind};
 use warren_env::blocking::in_place;
 use warren_env::time::Instant;
 use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
+use warren_metastore::records::Policy;
+use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::{Change, Mode, Plan, Tense, addresses_of, links};
 use crate::Broker;
@@ -18,6 +20,8 @@ use crate::operations::policy::{PolicySpec, SetError};
 
 /// Time for matching a pattern against all queues of a virtual host.
 const MATCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most plans for one edit. Each is outdated only by another edit that succeeds, so this outlasts a burst of those.
+const MAX_PLANS: usize = 1000;
 
 /// What an operator does to a policy or an operator policy.
 #[derive(Debug, Clone)]
@@ -87,24 +91,35 @@ impl Broker {
                 Some(self.metadata.within_timeout(since, self.policy_locks.lock(edit.vhost())).await?)
             }
         };
-        self.await_current_metadata(since).await?;
-        let plan = self.plan_policy(kind, &edit, mode).await?;
-        plan.check(mode)?;
+        for _ in 0..MAX_PLANS {
+            self.await_current_metadata(since).await?;
+            let view = self.metadata.projections().load();
+            let plan = self.plan_policy(&view, kind, &edit, mode).await?;
+            plan.check(mode)?;
+            if mode == Mode::DryRun {
+                return Ok(plan);
+            }
 
-        match edit {
-            _ if mode == Mode::DryRun => return Ok(plan),
-            PolicyEdit::Set(spec) => parameters.store_policy(actor, kind, spec).await?,
-            PolicyEdit::Clear { vhost, name } => parameters.remove_policy(actor, kind, &vhost, &name).await?,
+            // The lock does not hold up an edit through another node.
+            let guard = Policy::require_all_unchanged(view.tree(), edit.vhost());
+            let written = match &edit {
+                PolicyEdit::Set(spec) => parameters.store_policy(actor, kind, spec.clone(), guard).await,
+                PolicyEdit::Clear { vhost, name } => parameters.remove_policy(actor, kind, vhost, name, guard).await,
+            };
+            match written {
+                Err(SetError::Write(WriteError::Refused(MetaError::Aborted { code: AbortCode::InUse }))) => continue,
+                written => written?,
+            }
+            for loss in plan.losses(Tense::Past) {
+                tracing::warn!(%actor, loss, "forced change of a policy");
+            }
+            return Ok(plan);
         }
-        for loss in plan.losses(Tense::Past) {
-            tracing::warn!(%actor, loss, "forced change of a policy");
-        }
-        Ok(plan)
+        Err(WriteError::Timeout.into())
     }
 
-    async fn plan_policy(&self, kind: Kind, edit: &PolicyEdit, mode: Mode) -> Result<Plan, SetError> {
+    async fn plan_policy(&self, view: &View, kind: Kind, edit: &PolicyEdit, mode: Mode) -> Result<Plan, SetError> {
         let name = edit.vhost();
-        let view = self.metadata.projections().load();
         let vhost = view.vhost(name).ok_or_else(|| SetError::NoSuchVhost(name.to_owned()))?;
         let before = vhost.policies();
         let after = match edit {
@@ -129,7 +144,7 @@ impl Broker {
             vhost.queues().take_while(|_| is_in_time()).map(|queue| &**queue).filter(is_affected).collect()
         });
         let plan_of = |queues: &[&QueueTarget]| {
-            in_place(|| Plan::of_policies(&view, name, vhost, queues.iter().copied(), &after, is_in_time))
+            in_place(|| Plan::of_policies(view, name, vhost, queues.iter().copied(), &after, is_in_time))
         };
 
         // Working out a queue's settings takes longer than finding that it is empty. Empty queues matter only to a dry
@@ -143,7 +158,7 @@ impl Broker {
         if !is_in_time() {
             return Err(SetError::Invalid(vec!["pattern takes too long to match".to_owned()]));
         }
-        self.assess(plan.queues.iter_mut().collect(), &view).await;
+        self.assess(plan.queues.iter_mut().collect(), view).await;
         Ok(plan)
     }
 

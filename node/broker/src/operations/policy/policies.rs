@@ -4,6 +4,7 @@ use serde_json::Value;
 use warren_cluster::events::Attributed;
 use warren_cluster::feature_flags::{Feature, FeatureDenied};
 use warren_cluster::policy::{Kind, problems, term};
+use warren_metastore::machine::Write;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{ApplyTo, OperatorPolicy, Policy, Unknown};
 
@@ -35,19 +36,27 @@ impl PolicySpec {
 }
 
 impl Parameters {
-    /// Creates or replaces a policy or an operator policy. The caller has authorised and planned that.
-    pub(crate) async fn store_policy(&self, actor: &Actor, kind: Kind, spec: PolicySpec) -> Result<(), SetError> {
+    /// Creates or replaces a policy or an operator policy. The caller has authorised and planned that, and `guard`
+    /// aborts the write if the plan is outdated.
+    pub(crate) async fn store_policy(
+        &self,
+        actor: &Actor,
+        kind: Kind,
+        spec: PolicySpec,
+        guard: Write,
+    ) -> Result<(), SetError> {
         let (policy, notes) = self.draft_policy(kind, spec)?;
-        for note in notes {
-            tracing::warn!(policy = %policy.name, vhost = %policy.vhost, "{note}");
-        }
-
         let vhost = policy.vhost.clone();
         let write = match kind {
             Kind::Policy => policy.set(),
             Kind::Operator => OperatorPolicy(policy.clone()).set(),
         };
-        self.metadata.write(write).by(actor.name()).await.map_err(|error| SetError::of_write(error, &vhost))?;
+        let written = self.metadata.write(guard.and(write)).by(actor.name()).await;
+        written.map_err(|error| SetError::of_write(error, &vhost))?;
+
+        for note in notes {
+            tracing::warn!(policy = %policy.name, %vhost, "{note}");
+        }
         tracing::info!(
             %actor, ?kind, policy = %policy.name, %vhost, pattern = policy.pattern, apply_to = policy.apply_to.name(), "a policy was set"
         );
@@ -87,19 +96,20 @@ impl Parameters {
         Ok(warren_cluster::policy::mirroring_notes(definition, &nodes))
     }
 
-    /// Removes a policy or an operator policy. The caller has authorised and planned that.
+    /// Removes a policy or an operator policy, on the terms of [`store_policy`](Self::store_policy).
     pub(crate) async fn remove_policy(
         &self,
         actor: &Actor,
         kind: Kind,
         vhost: &str,
         name: &str,
+        guard: Write,
     ) -> Result<(), SetError> {
         let write = match kind {
             Kind::Policy => Policy::clear(vhost, name),
             Kind::Operator => OperatorPolicy::clear(vhost, name),
         };
-        self.metadata.write(write).by(actor.name()).await?;
+        self.metadata.write(guard.and(write)).by(actor.name()).await?;
         tracing::info!(%actor, ?kind, policy = name, vhost, "a policy was cleared");
         Ok(())
     }
