@@ -53,7 +53,7 @@ pub fn shorten(run: &mut Options, seconds: u64) {
 
 /// Faults begin early and come often, so that a short run has some.
 const OFTEN: &str = "--time-before-partition 3 --partition-duration 8 --nemesis-interval 6";
-/// A wipe keeps other faults away until its node has caught up. On a slow host, it could so keep out all of them.
+/// No other fault starts until a wiped node has caught up. With overlapping faults, a slow host could skip every kill.
 const IN_TURNS: &str = "--fault-duration 3 --fault-spacing 6";
 /// Cuts last so long that in their last seconds not even a second may pass without a confirm.
 const LONG_CUTS: &str = "--time-before-partition 3 --partition-duration 16";

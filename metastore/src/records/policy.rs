@@ -161,10 +161,10 @@ impl Policy {
         Op::Delete(layout::policy(vhost, name).into()).into()
     }
 
-    /// Aborts with `InUse` unless the vhost's policies and operator policies are still those of `tree`.
+    /// Aborts with `InUse` if a policy or operator policy of the vhost was added, changed or removed since `tree`.
     pub fn require_all_unchanged(tree: &Tree, vhost: &str) -> Write {
-        // Revisions only rise. So a new or changed policy is later than all of these, and a removed one is missed in
-        // the count.
+        // Revisions only rise, so a new or changed policy has a higher revision than any policy in `tree`. A removal
+        // lowers the count.
         let unchanged = |directory: Path| {
             let policies = || tree.node(&directory).into_iter().flat_map(Node::children);
             let latest = policies().map(|(_, policy)| policy.properties().mod_revision).max().unwrap_or_default();

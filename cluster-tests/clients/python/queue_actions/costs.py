@@ -154,7 +154,7 @@ def test_changes_of_policies_through_different_nodes_see_each_other(case: Case) 
         equal(set(pool.map(lambda number: request(number, "PUT", f"roomy-{number}", roomy), range(30))), {201})
         equal(request(0, "PUT", "tight", policy("", {"max-length": 2})), 201)
 
-        # Each policy can go, as long as another one outranks the tight one.
+        # A roomy policy can be removed only while another roomy policy still outranks the tight policy.
         statuses = pool.map(lambda number: request(number, "DELETE", f"roomy-{number}"), range(30))
         equal(sorted(statuses), [204] * 29 + [409])
     equal([drain(case, queue) for queue in KINDS], [list(range(9))] * 2)

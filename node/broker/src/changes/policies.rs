@@ -20,7 +20,8 @@ use crate::operations::policy::{PolicySpec, SetError};
 
 /// Time for matching a pattern against all queues of a virtual host.
 const MATCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most plans for one edit. Each is outdated only by another edit that succeeds, so this outlasts a burst of those.
+/// How often an edit is planned at most. A plan is repeated only after a competing edit has succeeded, so the limit
+/// must exceed the number of edits that a tool sends at once.
 const MAX_PLANS: usize = 1000;
 
 /// What an operator does to a policy or an operator policy.
@@ -100,7 +101,7 @@ impl Broker {
                 return Ok(plan);
             }
 
-            // The lock does not hold up an edit through another node.
+            // The lock is local to this node, so another node may have changed the policies since the plan was made.
             let guard = Policy::require_all_unchanged(view.tree(), edit.vhost());
             let written = match &edit {
                 PolicyEdit::Set(spec) => parameters.store_policy(actor, kind, spec.clone(), guard).await,

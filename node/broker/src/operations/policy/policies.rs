@@ -96,7 +96,8 @@ impl Parameters {
         Ok(warren_cluster::policy::mirroring_notes(definition, &nodes))
     }
 
-    /// Removes a policy or an operator policy, on the terms of [`store_policy`](Self::store_policy).
+    /// Removes a policy or an operator policy. The caller has authorised and planned the removal, and `guard` aborts
+    /// the write if the plan is outdated.
     pub(crate) async fn remove_policy(
         &self,
         actor: &Actor,
