@@ -43,7 +43,7 @@ struct InFlight {
 pub struct Cursor {
     /// The position of a shovel that has not started yet.
     blank: ShovelPosition,
-    /// `None` before the first subscription, and for a source that is no stream.
+    /// `None` before the first subscription, and for a source that has proved to be no stream.
     position: Option<ShovelPosition>,
     /// Whether the source is known to be a stream. Offsets in its messages do not prove that, because a message keeps
     /// its offset when it is moved from a stream to an ordinary queue.
@@ -114,7 +114,7 @@ impl Cursor {
         }
 
         // An offset such as `next` would now mean a later place than it did at the first start.
-        let started_ms = self.position.as_ref().filter(|_| is_certain)?.started_ms;
+        let started_ms = self.position.as_ref()?.started_ms;
         let start_ms = match OffsetSpec::parse(configured.map_or(Some("next"), FieldValue::as_str)?, started_ms)? {
             OffsetSpec::Next | OffsetSpec::Last => started_ms.saturating_sub(CLOCK_MARGIN_MS),
             OffsetSpec::Timestamp(ms) => ms,
@@ -123,7 +123,7 @@ impl Cursor {
         Some(FieldValue::Timestamp(start_ms / 1000))
     }
 
-    /// Notes a subscription to a source that is known to be a stream, with what is left of `src-delete-after`.
+    /// Notes a subscription to a source that may be a stream, with what is left of `src-delete-after`.
     pub fn note_subscribed(&mut self, remaining: Option<u64>, now_ms: u64) {
         self.started(now_ms).remaining = remaining;
     }
@@ -151,7 +151,7 @@ impl Cursor {
         if !std::mem::replace(&mut self.has_delivery, true) {
             // A higher offset does not count as a miss: it means that retention has removed the anchor.
             let expected = self.expected.take();
-            if self.is_certain && expected.is_some_and(|anchor| mark != anchor && mark.offset <= anchor.offset) {
+            if expected.is_some_and(|anchor| mark != anchor && mark.offset <= anchor.offset) {
                 return Err(self.note_miss());
             }
             self.misses = 0;
@@ -276,6 +276,20 @@ mod tests {
         cursor.confirm(0);
         assert_eq!(cursor.begin(false, None), Some(FieldValue::I64(100)));
         assert_eq!(deliver(&mut cursor, 0, 100).unwrap(), Verdict::Forward);
+    }
+
+    #[test]
+    fn a_source_that_may_be_a_stream_resumes_at_the_time_of_its_first_start() {
+        let start = Some(FieldValue::Timestamp((STARTED_MS - CLOCK_MARGIN_MS) / 1000));
+        assert_eq!(with_deliveries(0).begin(false, None), start);
+
+        // The same goes for one that has been replaced.
+        let mut cursor = with_deliveries(1);
+        for _ in 0..MAX_MISSES {
+            assert_eq!(cursor.begin(false, None), Some(FieldValue::I64(100)));
+            assert!(deliver(&mut cursor, 0, 3).is_err());
+        }
+        assert_eq!(cursor.begin(false, None), start);
     }
 
     #[test]

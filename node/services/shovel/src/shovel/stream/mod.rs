@@ -7,6 +7,9 @@
 //!
 //! A new stream may have the same body at the same offset. So the hash also covers the identity of a stream in this
 //! cluster. Another broker reports no identity, but ends the subscription when its stream is deleted.
+//!
+//! Another broker does not report a queue's type either. Until the first message shows whether its queue is a stream, the
+//! position holds only the time of the first subscription, at which a later one starts.
 
 mod cursor;
 mod tracker;
@@ -19,7 +22,7 @@ use warren_broker::metadata::now_ms;
 use warren_client::Uri;
 use warren_proto::amqp091::{FieldTable, FieldValue};
 
-use super::Shovel;
+use super::{Shovel, Terminus};
 use crate::end::{self, End, Event, Subscription};
 use crate::error::{Error, Result};
 use crate::pump::Pump;
@@ -92,7 +95,7 @@ impl<'a> Source<'a> {
         }
 
         match pump.source.subscribe(&Subscription { arguments: &arguments, ..*configured }).await {
-            // The source is an ordinary queue whose messages have come from a stream.
+            // The source is an ordinary queue, which has been empty so far or has messages from a stream.
             Err(error) if is_guess && error.is_precondition_failed() => {
                 self.tracker.update(cursor::Cursor::forget);
                 return pump.source.subscribe(configured).await;
@@ -101,6 +104,8 @@ impl<'a> Source<'a> {
         }
         if is_certain {
             self.tracker.update(|cursor| cursor.note_subscribed(pump.quota, now_ms()));
+        } else if self.starts_at_end() {
+            self.tracker.update(|cursor| cursor.note_subscribed(None, now_ms()));
         }
         pump.tracker = Some(Arc::clone(self.tracker));
         Ok(())
@@ -119,13 +124,18 @@ impl<'a> Source<'a> {
     /// Whether [`Self::fix_start`] has work to do.
     pub fn starts_at_end(&self) -> bool {
         let is_next = self.shovel.consumer_arguments.get(OFFSET).is_none_or(|offset| offset.as_str() == Some("next"));
-        self.is_stream == Some(true) && self.is_first_start && is_next
+        // Leave out the addresses of other AMQP 1.0 brokers, which may refuse a link that names an offset.
+        let is_queue = || matches!(self.shovel.source.terminus.resolved(), Terminus::Queue(_));
+        self.is_first_start && is_next && self.is_stream.unwrap_or_else(is_queue)
     }
 
     /// Finds and saves the offset that `next` stands for. A consumer learns its offset only from its first message, and
     /// the shovel may be interrupted before that message arrives.
     pub async fn fix_start(&self) {
-        if let Some(end) = self.find_end(|| self.tracker.cursor().anchor().is_none()).await {
+        // A second consumer would take the messages of an ordinary queue, so an unknown source gets only its time saved.
+        if self.is_stream == Some(true)
+            && let Some(end) = self.find_end(|| self.tracker.cursor().anchor().is_none()).await
+        {
             self.tracker.update(|cursor| cursor.note_end(end));
         }
         self.tracker.flush(self.worker).await;
