@@ -68,7 +68,7 @@ pub async fn declare(worker: &Worker, shovel: &Shovel, source: &mut dyn End, uri
 }
 
 /// Waits for the release's flag, and then declares the durable queue beside the exclusive one. Uses a connection of its
-/// own, so that a failure does not cost the exclusive queue.
+/// own, so that a failure does not cost the exclusive queue. The status has a warning for as long as that fails.
 #[warren_env::boxed]
 pub async fn declare_after_upgrade(worker: &Worker, shovel: &Shovel, uri: &Uri, feed: &Feed) {
     while !worker.is_upgraded() {
@@ -80,9 +80,13 @@ pub async fn declare_after_upgrade(worker: &Worker, shovel: &Shovel, uri: &Uri, 
         let _ = timeout(worker.close_timeout(), end.close()).await;
         declared
     };
-    let mut is_logged = false;
+    let warning = worker.report.warning();
     while let Err(error) = attempt().await {
-        if !std::mem::replace(&mut is_logged, true) {
+        let text = format!(
+            "its source queue is still exclusive, and loses its messages with the connection; the source's user needs \
+             configure, write and read permissions for '^shovel: ' to declare a durable one: {error}"
+        );
+        if warning.set(text) {
             tracing::warn!(worker = %worker.key, error = error.to_string(), "failed to declare a durable source queue");
         }
         sleep(shovel.reconnect_delay.max(FLAG_POLL)).await;

@@ -1,4 +1,4 @@
-//! The finding about shovels that cannot forward, while their sources grow.
+//! The finding about shovels that cannot forward, or that would lose their backlog with their connection.
 
 use warren_broker::extension::FailedShovel;
 
@@ -17,7 +17,7 @@ impl Rules<'_> {
             };
             // A static shovel belongs to no virtual host, so only a user who sees them all learns of it.
             if (self.is_visible)(vhost.as_deref().unwrap_or_default()) {
-                let reason = format!("{shovel} does not forward all messages: {reason}");
+                let reason = format!("{shovel} has a problem: {reason}");
                 let remedy = "Remove that cause, or correct the shovel's definition. This shows its state:";
                 self.add(Problem::ShovelFailed, &[], &[], reason, remedy, "warren ctl shovel_status".to_owned());
             }
