@@ -22,6 +22,7 @@ mod placement;
 mod problem;
 mod pump;
 mod refusals;
+mod rejected;
 mod rewrite;
 mod rpc;
 mod service;

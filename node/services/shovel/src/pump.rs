@@ -4,6 +4,9 @@
 //! source's delivery limit, and a full destination would make the source drop messages. The same goes for a
 //! message that the destination [refuses](crate::refusals) with an error, or [cannot route](crate::unroutable).
 //!
+//! Another broker may count the end of a subscription towards that limit too, for example at its consumer timeout. Before
+//! a message reaches the limit, a shovel [forwards from memory](Pump::detach_source) instead of subscribing again.
+//!
 //! Nothing is acknowledged during a backup's [hold](warren_broker::moves::MoveHold), since the backup may have opened
 //! only the destination so far. This applies to remote ends too, because any host name may lead back to this cluster.
 
@@ -18,11 +21,13 @@ use warren_broker::moves::Mover;
 use warren_proto::ids::Reference;
 use warren_proto::message::Message;
 
+use crate::end::detached::Detached;
 use crate::end::{Delivery, End, Event, Subscription};
 use crate::error::{Error, Result};
 use crate::federation::moving::tally::Counter;
 use crate::job::Key;
 use crate::refusals::{OnRefusal, Refusals};
+use crate::rejected::Rejected;
 use crate::shovel::stream::{Tracker, Verdict};
 use crate::status::{Flow, Progress};
 use crate::unroutable::{Copies, Kept, OnUnroutable, Unroutable};
@@ -32,8 +37,11 @@ use crate::worker::Worker;
 const MAX_HELD_BYTES: usize = 32 << 20;
 /// The same while the node's budget for all pumps is spent.
 const RESERVE_BYTES: usize = 128 << 10;
-/// Pause in publishing after a rejection.
+/// Pause in publishing after a rejection, unless the retries are [paced](crate::rejected).
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The failed deliveries from which a message is *at risk* of being dropped by its source. No broker reports its limit,
+/// so this is half of RabbitMQ's default. The other half is left for restarts of the shovel.
+const RISKY_FAILURES: u32 = 10;
 /// Interval between checks for the end of a backup's hold, while acknowledgements wait for it.
 const BACKUP_POLL: Duration = Duration::from_millis(100);
 /// How long a stopping pump waits for confirms, and a resuming one for the failed end to close.
@@ -60,6 +68,13 @@ pub struct Held {
     pub announced: Reference,
 }
 
+/// What a pump reports once it has let go of its source.
+struct Detachment {
+    problem: String,
+    /// What was left of the quota. Forwarding a copy does not lower it, since the source delivers the message again.
+    remaining: Option<u64>,
+}
+
 pub struct Pump {
     worker: Key,
     pub source: Box<dyn End>,
@@ -76,6 +91,10 @@ pub struct Pump {
     refusals: Refusals,
     pub on_unroutable: OnUnroutable,
     unroutable: Unroutable,
+    rejected: Rejected,
+    /// The tags of the unacknowledged deliveries with at least [`RISKY_FAILURES`].
+    at_risk: BTreeSet<u64>,
+    detachment: Option<Detachment>,
     /// The first delivery tag of the source's present consumer.
     window_start: u64,
     /// How many deliveries of that consumer were unroutable.
@@ -120,6 +139,9 @@ impl Pump {
             refusals: Refusals::default(),
             on_unroutable: OnUnroutable::Keep,
             unroutable: Unroutable::default(),
+            rejected: Rejected::default(),
+            at_risk: BTreeSet::new(),
+            detachment: None,
             window_start: 0,
             window_kept: 0,
             is_stuck: false,
@@ -144,7 +166,30 @@ impl Pump {
 
     /// The messages that the pump has taken, and is trying to forward now.
     pub fn in_flight(&self) -> u64 {
-        (self.pending.len() + self.unconfirmed.len()) as u64
+        (self.pending.len() + self.rejected.count() + self.unconfirmed.len()) as u64
+    }
+
+    /// Whether the pump has taken a message that the destination does not have yet.
+    pub fn holds_messages(&self) -> bool {
+        self.in_flight() > 0 || self.unroutable.count() > 0 || self.is_stuck
+    }
+
+    /// Whether a few more subscriptions could make the source drop a message that the pump holds.
+    pub fn holds_message_at_risk(&self) -> bool {
+        !self.at_risk.is_empty() && self.holds_messages()
+    }
+
+    /// Closes the source, which takes its messages back. The pump goes on forwarding its copies of them.
+    #[warren_env::boxed]
+    pub async fn detach_source(&mut self) {
+        let cause = self.problem().unwrap_or("the destination is full, blocked or down");
+        let problem = format!(
+            "stopped reading, because the source may drop a message at its delivery limit; the shovel goes on once the \
+             destination takes the messages that it holds, or when it is restarted: {cause}"
+        );
+        self.detachment = Some(Detachment { problem, remaining: self.progress().remaining });
+        let source = std::mem::replace(&mut self.source, Box::new(Detached));
+        let _ = timeout(STOP_TIMEOUT, source.close()).await;
     }
 
     /// Whether confirms are outstanding, and no acknowledgement waits for a backup.
@@ -160,7 +205,10 @@ impl Pump {
 
     /// Names a message that cannot be forwarded, with the reason.
     pub fn problem(&self) -> Option<&str> {
-        self.refusals.problem().or(self.unroutable.problem())
+        match &self.detachment {
+            Some(detachment) => Some(&detachment.problem),
+            None => self.refusals.problem().or(self.unroutable.problem()),
+        }
     }
 
     /// Like [`problem`](Self::problem), for a message that the destination refuses with an error.
@@ -185,7 +233,7 @@ impl Pump {
     }
 
     pub fn progress(&self) -> Progress {
-        let pending = self.pending.len() as u64;
+        let pending = (self.pending.len() + self.rejected.count()) as u64;
         let unconfirmed = self.unconfirmed.len() as u64;
         let unroutable = self.unroutable.count() as u64;
         let flow = if self.destination.is_blocked() {
@@ -195,16 +243,13 @@ impl Pump {
         } else {
             Flow::Running
         };
-        Progress {
-            flow,
-            forwarded: self.forwarded,
-            pending,
-            unconfirmed,
-            unroutable,
+        let remaining = match &self.detachment {
+            Some(detachment) => detachment.remaining,
             // Include the acknowledgements that a backup holds back, since the source redelivers those messages after a
             // reconnect.
-            remaining: self.quota.map(|quota| quota + self.unacknowledged_count()),
-        }
+            None => self.quota.map(|quota| quota + self.unacknowledged_count()),
+        };
+        Progress { flow, forwarded: self.forwarded, pending, unconfirmed, unroutable, remaining }
     }
 
     /// The deliveries that count towards the quota, and that the source has not been told to drop.
@@ -226,7 +271,7 @@ impl Pump {
 
     /// Pauses the source while the pump holds its share of the node's memory.
     fn limit_intake(&mut self) {
-        let held = self.held_bytes + (self.pending.len() + self.unconfirmed.len()) * size_of::<Held>();
+        let held = self.held_bytes + self.in_flight() as usize * size_of::<Held>();
         self.charge.set(held);
         let limit = if self.charge.is_spent() { RESERVE_BYTES } else { MAX_HELD_BYTES };
         // Copies that have a bound of their own must not stop the messages that have a route.
@@ -254,6 +299,7 @@ impl Pump {
         let mut deliveries = Vec::new();
         let mut outcomes = Vec::new();
         let reroute_at = self.unroutable.retry_at();
+        let probe_at = self.rejected.probe_at();
         let waited = tokio::select! {
             waited = self.source.wait(&mut deliveries) => waited,
             waited = self.destination.wait(&mut outcomes) => waited.inspect_err(|_| self.destination_failed = true),
@@ -264,6 +310,11 @@ impl Pump {
             }
             () = sleep_until(reroute_at.unwrap_or_else(Instant::now)), if reroute_at.is_some() => {
                 self.unroutable.take_retries().into_iter().rev().for_each(|held| self.pending.push_front(held));
+                Ok(())
+            }
+            () = sleep_until(probe_at.unwrap_or_else(Instant::now)), if probe_at.is_some() => {
+                let probe = self.rejected.take_probe();
+                self.retry(probe);
                 Ok(())
             }
             () = await_backup(&self.acks) => Ok(()),
@@ -289,6 +340,7 @@ impl Pump {
 
         for tag in &self.early_acks {
             self.unacknowledged.remove(tag);
+            self.at_risk.remove(tag);
         }
         self.acks.append(&mut self.early_acks);
         self.flush_acks();
@@ -366,14 +418,22 @@ impl Pump {
             }
             for tag in self.unroutable.note_confirmed(&held) {
                 self.unacknowledged.remove(&tag);
+                self.at_risk.remove(&tag);
                 self.source.requeue(tag);
             }
+            self.release_rejected(&held);
         }
         self.mover.arrived(arrived);
     }
 
     fn reject(&mut self, range: RangeInclusive<u64>) {
         let rejected = self.resolve(range);
+        // A retry that was paced stays so, although a destination in this node may have replaced the other broker.
+        if self.destination.may_repeat_retries() || self.rejected.is_retrying() {
+            rejected.into_iter().for_each(|held| self.rejected.keep(held));
+            return;
+        }
+
         self.pending.extend(rejected);
         if self.retry_at.is_none() {
             tracing::debug!(worker = %self.worker, "destination rejected a message");
@@ -381,7 +441,22 @@ impl Pump {
         }
     }
 
+    /// Retries further rejected messages if `accepted` was one of them.
+    fn release_rejected(&mut self, accepted: &Held) {
+        let released = self.rejected.note_accepted(accepted);
+        self.retry(released);
+    }
+
+    /// Queues messages ahead of later ones, which may be waiting for a stream's position to pass them.
+    fn retry(&mut self, messages: impl IntoIterator<Item = Held>) {
+        for held in messages {
+            let index = self.pending.partition_point(|other| other.tag < held.tag);
+            self.pending.insert(index, held);
+        }
+    }
+
     fn keep_unroutable(&mut self, held: Held) {
+        self.release_rejected(&held);
         let tag = held.tag;
         let size = held.message.encoded_len();
         match self.unroutable.keep(held, self.copies()) {
@@ -406,6 +481,9 @@ impl Pump {
     fn take(&mut self, delivery: Delivery) -> Result {
         let tag = delivery.tag;
         self.unacknowledged.insert(tag);
+        if delivery.failures >= RISKY_FAILURES {
+            self.at_risk.insert(tag);
+        }
         if self.quota == Some(0) || self.is_stuck {
             return Ok(());
         }
@@ -478,6 +556,7 @@ impl Pump {
 
     /// Returns false if the delivery was acknowledged before.
     fn acknowledge(&mut self, tag: u64) -> bool {
+        self.at_risk.remove(&tag);
         let is_due = self.unacknowledged.remove(&tag);
         if is_due {
             self.acks.push(tag);

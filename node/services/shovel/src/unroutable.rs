@@ -159,7 +159,8 @@ impl Unroutable {
     }
 }
 
-fn address(message: &Message) -> u64 {
+/// A hash of a message's exchange and routing key.
+pub fn address(message: &Message) -> u64 {
     hash(hash(0, message.exchange().as_bytes()), message.routing_key())
 }
 

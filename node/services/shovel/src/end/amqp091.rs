@@ -25,6 +25,7 @@ pub struct Remote {
     client: Client,
     arena: BytesMut,
     consumer: Option<ShortStr>,
+    is_to_exchange: bool,
     mandatory: bool,
     /// Set if a return concerns one message. Otherwise it means that the destination queue is gone.
     returns: Option<Returns>,
@@ -45,6 +46,7 @@ impl Remote {
             client,
             arena: BytesMut::new(),
             consumer: None,
+            is_to_exchange: false,
             mandatory: false,
             returns: None,
             published: 0,
@@ -68,7 +70,11 @@ impl Remote {
                 let key = method.routing_key.as_bytes();
                 let message =
                     Message::published(Format::Annotated, &mut self.arena, exchange, key, &properties, false, body);
-                let delivery = Delivery { tag: method.delivery_tag, redelivered: method.redelivered, message };
+                // On a first delivery, the header is left over from another queue.
+                let count = method.redelivered.then(|| message.header("x-delivery-count")).flatten();
+                let failures = count.and_then(|count| u32::try_from(count.as_int()?).ok()).unwrap_or(0);
+                let delivery =
+                    Delivery { tag: method.delivery_tag, redelivered: method.redelivered, failures, message };
                 events.push(Event::Delivery(delivery));
             }
             client::Event::Confirm { tag, multiple, accepted } => {
@@ -164,6 +170,7 @@ impl End for Remote {
 
     fn start_publishing<'a>(&'a mut self, sink: Sink<'a>) -> BoxFuture<'a, Result> {
         Box::pin(async move {
+            self.is_to_exchange = matches!(sink, Sink::Exchange(_));
             self.returns = matches!(sink, Sink::Exchange(OnUnroutable::Keep)).then(Returns::default);
             self.mandatory = matches!(sink, Sink::Queue) || self.returns.is_some();
             self.apply(vec![ConfirmSelect::default().into()]).await.map(drop)
@@ -191,6 +198,10 @@ impl End for Remote {
             returns.note_sent(self.published, message);
         }
         Ok(Some(self.published))
+    }
+
+    fn may_repeat_retries(&self) -> bool {
+        self.is_to_exchange
     }
 
     fn is_blocked(&self) -> bool {

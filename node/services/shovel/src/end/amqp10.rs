@@ -68,7 +68,9 @@ fn delivery(tag: u64, encoded: &[u8], arena: &mut BytesMut) -> Result<Event> {
     let text = |name| sections.annotations.get(name).and_then(Value::as_str).unwrap_or_default();
     let body = Bytes::copy_from_slice(sections.body);
     let message = Message::from_amqp10(arena, text("x-exchange"), text("x-routing-key").as_bytes(), &sections, body);
-    Ok(Event::Delivery(Delivery { tag, redelivered: sections.header.first_acquirer != Some(true), message }))
+    let redelivered = sections.header.first_acquirer != Some(true);
+    let failures = sections.header.delivery_count.unwrap_or(0);
+    Ok(Event::Delivery(Delivery { tag, redelivered, failures, message }))
 }
 
 impl End for Remote {
@@ -173,6 +175,10 @@ impl End for Remote {
         self.scratch.extend_from_slice(message.body());
         self.latest = widen(self.client.send(self.handle, &self.scratch), self.latest);
         Ok(Some(self.latest))
+    }
+
+    fn may_repeat_retries(&self) -> bool {
+        !self.is_to_queue
     }
 
     /// AMQP 1.0 does not tell an alarm from other flow control.

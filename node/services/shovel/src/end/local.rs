@@ -209,6 +209,7 @@ impl Local {
                 Output::Deliver(delivered) => events.push(Event::Delivery(Delivery {
                     tag: delivered.delivery_tag,
                     redelivered: delivered.redelivered,
+                    failures: 0,
                     message: Message::parse(delivered.container)?,
                 })),
                 Output::Credit { .. } => {}
@@ -425,7 +426,7 @@ impl End for Local {
             for _ in 0..count {
                 let Some((got, _)) = self.session.get(&target, false).await? else { break };
                 let message = Message::parse(got.container)?;
-                taken.push(Delivery { tag: got.delivery_tag, redelivered: got.redelivered, message });
+                taken.push(Delivery { tag: got.delivery_tag, redelivered: got.redelivered, failures: 0, message });
             }
             Ok(taken)
         })

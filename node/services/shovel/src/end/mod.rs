@@ -2,6 +2,7 @@
 
 pub mod amqp091;
 mod amqp10;
+pub mod detached;
 mod local;
 mod returns;
 pub mod topology;
@@ -56,6 +57,9 @@ pub struct Delivery {
     /// Ascends in delivery order.
     pub tag: u64,
     pub redelivered: bool,
+    /// How many earlier deliveries another broker has counted towards its delivery limit. It is 0 for a source in this
+    /// node, which counts neither the shovel's timeouts nor its reconnects.
+    pub failures: u32,
     pub message: Message,
 }
 
@@ -152,6 +156,11 @@ pub trait End: Send {
 
     /// Publishes a message and returns its sequence number, or `None` if there is no room for it now.
     fn publish(&mut self, message: &Message) -> Result<Option<u64>>;
+
+    /// Whether the retry of a rejected message may give the queues that have taken it another copy.
+    fn may_repeat_retries(&self) -> bool {
+        false
+    }
 
     /// Whether a resource alarm holds publishes back.
     fn is_blocked(&self) -> bool;

@@ -94,7 +94,13 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, pumps
             pump.source.apply(vec![unbind(&feed.exchange, &feed.key, &queue)]).await?;
             return forward(worker, shovel, &from, pump, &subscription, Until::Idle).await;
         }
-        forward(worker, shovel, &from, pump, &subscription, Until::Finished).await?;
+        if let Err(error) = forward(worker, shovel, &from, pump, &subscription, Until::Finished).await {
+            // The shovel's own queue has no delivery limit to speak of.
+            if matches!(origin, Origin::Named) && pump.holds_message_at_risk() && !shovel.reconnect_delay.is_zero() {
+                forward_from_memory(worker, shovel, &from, pump, &subscription).await?;
+            }
+            return Err(error);
+        }
         finish(pump, &queue, &origin).await
     };
     let forward = async {
@@ -125,11 +131,31 @@ async fn finish(pump: &mut Pump, queue: &str, origin: &Origin) -> Result<Ended> 
     Ok(Ended::Finished)
 }
 
+/// Forwards what the pump holds after its source has failed. The source delivers these messages again at the next
+/// subscription, but can no longer lose them by dropping them.
+#[warren_env::boxed]
+async fn forward_from_memory(
+    worker: &Worker,
+    shovel: &Shovel,
+    from: &Uri,
+    pump: &mut Pump,
+    subscription: &Subscription<'_>,
+) -> Result {
+    pump.detach_source().await;
+    if pump.destination_failed() {
+        worker.follow(pump);
+        replace_destination(worker, shovel, from, pump).await?;
+    }
+    forward(worker, shovel, from, pump, subscription, Until::Empty).await.map(drop)
+}
+
 #[derive(Clone, Copy, PartialEq)]
 enum Until {
     Finished,
     /// Or until the source is empty.
     Idle,
+    /// Or until the pump holds no message.
+    Empty,
 }
 
 /// A destination that fails is replaced while the source stays connected. Each reconnect there would count towards a
@@ -144,7 +170,7 @@ async fn forward(
 ) -> Result<Ended> {
     let mut idle_since = Instant::now();
     let mut was_empty = false;
-    while !pump.is_finished() {
+    while !pump.is_finished() && (until != Until::Empty || pump.holds_messages()) {
         worker.follow(pump);
         pump.on_unroutable = on_unroutable(worker, shovel);
         pump.free_window(subscription).await?;
@@ -163,7 +189,7 @@ async fn forward(
         }
 
         let turned = match until {
-            Until::Finished => pump.turn().await,
+            Until::Finished | Until::Empty => pump.turn().await,
             Until::Idle => timeout(IDLE, pump.turn()).await.unwrap_or(Ok(())),
         };
         let Err(error) = turned else { continue };
@@ -172,15 +198,21 @@ async fn forward(
         }
         worker.report.progress(pump.progress());
         worker.failed(State::Failed, &pump.refusal().map_or_else(|| error.to_string(), str::to_owned));
-        let (destination, to) = tokio::select! {
-            failed = pump.hold() => return failed.map(|()| Ended::Finished),
-            opened = reopen_destination(worker, shovel) => opened,
-        };
-        pump.resume(destination, transform(worker, shovel, from, &to)).await;
-        // The status keeps naming a refused message until the new destination has taken it.
-        worker.report.describe(details(shovel, from, &to));
+        replace_destination(worker, shovel, from, pump).await?;
     }
     Ok(Ended::Finished)
+}
+
+/// Connects to the destination until that works. Fails only if the source does.
+async fn replace_destination(worker: &Worker, shovel: &Shovel, from: &Uri, pump: &mut Pump) -> Result {
+    let (destination, to) = tokio::select! {
+        failed = pump.hold() => return failed,
+        opened = reopen_destination(worker, shovel) => opened,
+    };
+    pump.resume(destination, transform(worker, shovel, from, &to)).await;
+    // The status keeps naming a refused message until the new destination has taken it.
+    worker.report.describe(details(shovel, from, &to));
+    Ok(())
 }
 
 /// An owner cannot choose to drop messages until all nodes know the key, so the new default waits for the same flag.

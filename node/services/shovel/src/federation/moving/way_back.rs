@@ -228,14 +228,14 @@ impl<'a> WayBack<'a> {
         self.sent_at = Instant::now();
 
         // Check each message again, because the queue may have changed since the peek.
-        for Delivery { tag, redelivered, message } in taken {
+        for Delivery { tag, redelivered, failures, message } in taken {
             let outgoing = self.rules.prepare(message, redelivered)?;
             if self.trial.is_some() || (outgoing.trial.is_some() && pump.in_flight() > 0) {
                 self.close_pump().await;
                 return Ok(());
             }
             self.trial = outgoing.trial;
-            pump.push(Delivery { tag, redelivered, message: outgoing.message })?;
+            pump.push(Delivery { tag, redelivered, failures, message: outgoing.message })?;
         }
         Ok(())
     }
