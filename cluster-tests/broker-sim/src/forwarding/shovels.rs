@@ -1,7 +1,11 @@
 //! The scripts of shovels.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use warren_broker::CloseReason;
+use warren_broker::feature_flags::catalogue::WARREN_0_10;
 use warren_broker::operations::Actor;
 use warren_metastore::records::{Parameter, UpstreamQueue};
 use warren_proto::amqp091::QueueDelete;
@@ -123,6 +127,135 @@ pub async fn refused_message(world: &World) -> Attempt {
     Ok(())
 }
 
+/// The source has RabbitMQ's default delivery limit, and counts each end of the shovel's connection towards it.
+pub async fn delivery_limit(world: &World) -> Attempt {
+    let source = queue("in", json!({"x-queue-type": "quorum", "x-delivery-limit": 20}));
+    define(world, json!({"queues": [source, quorum_queue("out")], "bindings": [binding("amq.fanout", "in")]})).await?;
+    let shovel = json!({
+        "src-uri": address("guest", 1, "/"), "src-queue": "in", "reconnect-delay": 0.2,
+        "dest-uri": "amqp://", "dest-exchange": "amq.topic",
+    });
+    define(world, json!({"parameters": [parameter("shovel", "s", shovel)]})).await?;
+    publish("/", "amq.fanout", OPEN, 0..1).await?;
+
+    for _ in 0..30 {
+        sleep(SETTLE).await;
+        close_connections(world, 1).await?;
+    }
+    let stopped = status(world, "s").await?;
+    let reason = stopped["reason"].as_str().unwrap_or_default();
+    assert!(reason.contains("delivery limit") && reason.contains("no route"), "{stopped}");
+    assert_eq!(world.queue_stats("in").await?.ready, 1, "the source has dropped the message");
+
+    // The copy in memory arrives first, and then all that the source has.
+    publish("/", "amq.fanout", OPEN, 1..5).await?;
+    define(world, json!({"bindings": [binding("amq.topic", "out")]})).await?;
+    assert_eq!(take("out", 0..5).await?, [0, 0, 1, 2, 3, 4]);
+    assert_eq!(status(world, "s").await?["state"], "running");
+    delete(world, "s").await
+}
+
+/// An exchange of another broker has a queue that stays full for a while, and one for another routing key.
+pub async fn paced_retries(world: &World) -> Attempt {
+    let full = queue("full", json!({"x-queue-type": "classic", "x-max-length": 5, "x-overflow": "reject-publish"}));
+    let keyed = |queue: &str, key: &str| {
+        let mut binding = binding("amq.direct", queue);
+        binding["routing_key"] = key.into();
+        binding
+    };
+    let shovel = json!({
+        "src-uri": "amqp://", "src-queue": "in", "dest-uri": address("guest", 1, "/"), "dest-exchange": "amq.direct",
+    });
+    let definitions = json!({
+        "queues": [quorum_queue("in"), quorum_queue("out"), full],
+        "bindings": [binding("amq.fanout", "in"), keyed("full", CLOSED), keyed("out", OPEN)],
+        "parameters": [parameter("shovel", "s", shovel)],
+    });
+    define(world, definitions).await?;
+    publish("/", "amq.fanout", CLOSED, 0..100).await?;
+    sleep(SETTLE).await;
+
+    // RabbitMQ would give the exchange's other queues a copy of each retry. One retry takes about 100 bytes.
+    let received =
+        || world.operate(1, |broker| async move { Ok::<_, std::io::Error>(broker.connections().traffic().received) });
+    let before = received().await?;
+    sleep(10 * SETTLE).await;
+    let bytes = received().await? - before;
+    assert!((100..2_000).contains(&bytes), "the retries took {bytes} bytes");
+    assert_eq!(status(world, "s").await?["state"], "flow");
+
+    publish("/", "amq.fanout", OPEN, 100..110).await?;
+    expect("out", 100..110).await?;
+    assert_eq!(take("full", 0..100).await?.len(), 100);
+    delete(world, "s").await
+}
+
+/// The cluster starts without `warren_0.10.0`, and the source's user may declare only server-named queues.
+pub async fn exclusive_source(world: &World) -> Attempt {
+    let mut limited = permission("mover", "/");
+    limited["configure"] = "^amq\\.gen".into();
+    let shovel = json!({
+        "src-uri": address("mover", 1, "/"), "src-exchange": "amq.fanout", "reconnect-delay": 1,
+        "dest-uri": "amqp://", "dest-queue": "out",
+    });
+    let definitions = json!({
+        "users": [{"name": "mover", "password": "guest", "tags": []}],
+        "permissions": [limited],
+        "queues": [quorum_queue("out")],
+        "parameters": [parameter("shovel", "s", shovel)],
+    });
+    define(world, definitions).await?;
+    // These are the shovels that the health check names.
+    let failures = || {
+        let services = world.nodes.iter().filter_map(|node| node.borrow().broker()?.0.parameters().extension());
+        Vec::from_iter(services.flat_map(|service| service.failed_shovels(Duration::ZERO)))
+    };
+    until("the shovel", async || Ok(status(world, "s").await?["state"] == "running")).await?;
+    assert_eq!(failures(), []);
+
+    world.operate(0, |broker| async move { broker.feature_flags().enable(WARREN_0_10, true).await }).await?;
+    sleep(5 * SETTLE).await;
+    publish("/", "amq.fanout", OPEN, 0..5).await?;
+    expect("out", 0..5).await?;
+    let warned = status(world, "s").await?;
+    let reason = warned["reason"].as_str().unwrap_or_default();
+    assert!(reason.contains("still exclusive") && reason.contains("'^shovel: '"), "{warned}");
+    assert_eq!(Vec::from_iter(failures().into_iter().map(|failure| failure.reason)), [reason]);
+
+    define(world, json!({"permissions": [permission("mover", "/")]})).await?;
+    sleep(5 * SETTLE).await;
+    assert!(status(world, "s").await?["reason"].is_null());
+    assert_eq!(failures(), []);
+    publish("/", "amq.fanout", OPEN, 5..10).await?;
+    expect("out", 5..10).await?;
+    delete(world, "s").await
+}
+
+/// No definition says that another broker's queue is a stream, and the shovel is interrupted before its first message.
+pub async fn undeclared_stream(world: &World) -> Attempt {
+    define(world, json!({"queues": [stream(), quorum_queue("in"), quorum_queue("out")]})).await?;
+    let good = address("guest", 1, "/");
+    let bad = good.replace(":guest", ":wrong");
+
+    // The ordinary queue refuses the offset at which the shovel tries to resume.
+    for source in ["log", "in"] {
+        let shovel = |uri: &str| {
+            let value = json!({
+                "src-uri": uri, "src-queue": source, "dest-uri": "amqp://", "dest-queue": "out", "reconnect-delay": 1,
+            });
+            json!({"parameters": [parameter("shovel", "s", value)]})
+        };
+        define(world, shovel(&good)).await?;
+        until("the shovel", async || Ok(status(world, "s").await?["state"] == "running")).await?;
+        define(world, shovel(&bad)).await?;
+        publish("/", "", source, 0..50).await?;
+        define(world, shovel(&good)).await?;
+        expect("out", 0..50).await?;
+        delete(world, "s").await?;
+    }
+    Ok(())
+}
+
 pub async fn stream_position(world: &World) -> Attempt {
     define(world, json!({"queues": [stream(), quorum_queue("out")]})).await?;
     publish("/", "", "log", 0..100).await?;
@@ -197,6 +330,16 @@ fn from_stream(uri: &str, offset: Value) -> Value {
 
 async fn status(world: &World, shovel: &'static str) -> Attempt<Value> {
     Ok(world.operate(0, |broker| async move { control::shovel(&broker, "/", shovel).await }).await?.to_json())
+}
+
+async fn close_connections(world: &World, node: usize) -> Attempt {
+    let close = world.operate(node, |broker| async move {
+        for connection in broker.connections().list() {
+            broker.sessions().close_connection(connection.id, CloseReason::Operator("simulated".into()));
+        }
+        Ok::<_, std::io::Error>(())
+    });
+    close.await
 }
 
 async fn restart(world: &World, shovel: &'static str) -> Attempt {
