@@ -75,6 +75,8 @@ pub enum Defect {
     NoMetadataLane,
     /// A prune counts a queue before its replicas have stored the seal
     UnsyncedSeal,
+    /// A change of settings is written although another has come first
+    OutdatedPlans,
     /// A leader reports a removal before it has stored the new membership
     UnsyncedMembership,
     /// The queues of transactional workers lack `atomic-commit`
@@ -114,6 +116,7 @@ impl Defect {
             Defect::CountReceipts => NodeDefect::CountReceipts.inject_in_process(),
             Defect::NoMarks => NodeDefect::NoMarks.inject_in_process(),
             Defect::NoMetadataLane => NodeDefect::NoMetadataLane.inject_in_process(),
+            Defect::OutdatedPlans => NodeDefect::OutdatedPlans.inject_in_process(),
             Defect::UnsyncedSeal => NodeDefect::UnsyncedSeal.inject_in_process(),
             Defect::UnsyncedMembership => NodeDefect::UnsyncedMembership.inject_in_process(),
             Defect::PlainCommits => commits::IS_ATOMIC.set(false),

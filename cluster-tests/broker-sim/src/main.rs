@@ -42,6 +42,7 @@ mod plan;
 mod planned;
 mod proc_stat;
 mod process;
+mod racing_changes;
 mod replicas;
 mod routes;
 mod run;

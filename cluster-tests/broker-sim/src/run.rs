@@ -91,6 +91,9 @@ pub fn run(
             let upgrade = Some(Upgrade::Releases(&[WARREN_0_10]));
             Plan { upgrade, replicates_classic: true, ..Plan::quiet(3, &mut rng) }
         }
+        Some(Script::ExclusiveShovelSource) => {
+            Plan { upgrade: Some(Upgrade::Releases(&[WARREN_0_10])), ..Plan::quiet(3, &mut rng) }
+        }
         Some(script) => Plan::quiet(script.nodes(), &mut rng),
         None if control.is_some() => Plan::quiet(controls::NODES, &mut rng),
         None if is_planned => Plan::draw_planned(seed, &mut rng),

@@ -58,6 +58,14 @@ pub enum Script {
     StreamPosition,
     /// A shovel from a stream's end skips nothing, although it is interrupted before its first message
     StreamFromNext,
+    /// A shovel skips nothing of another broker's stream, although its definition names no offset
+    UndeclaredStream,
+    /// A shovel stops subscribing before its source drops a message at the delivery limit
+    ShovelAtDeliveryLimit,
+    /// A shovel retries few of the messages that another broker's exchange rejects, and forwards the others
+    PacedRetries,
+    /// A shovel that cannot replace its exclusive queue after the upgrade says so until it can
+    ExclusiveShovelSource,
     /// A link drains and deletes the queue of the cluster's former name, and keeps one that its successor shares
     RenamedCluster,
     /// A link drains and deletes its queue at a former address, unless that is another address of its upstream
@@ -114,6 +122,8 @@ pub enum Script {
     ZonesFail,
     /// A former leader that was paused does not judge a change of arguments by its outdated backlog
     ChangeAtFormerLeader,
+    /// Of two simultaneous changes of settings that together would drop messages, one is refused
+    RacingChanges,
     /// A queue's limit keeps changing amid restarts, conversions and new replicas
     ChangesAmidConversions,
     /// A replica that had no room for a message catches up as soon as its disk has some
@@ -283,6 +293,10 @@ impl Script {
             Script::RefusedMessage => crate::forwarding::shovels::refused_message(&world).await,
             Script::StreamPosition => crate::forwarding::shovels::stream_position(&world).await,
             Script::StreamFromNext => crate::forwarding::shovels::stream_from_next(&world).await,
+            Script::UndeclaredStream => crate::forwarding::shovels::undeclared_stream(&world).await,
+            Script::ShovelAtDeliveryLimit => crate::forwarding::shovels::delivery_limit(&world).await,
+            Script::PacedRetries => crate::forwarding::shovels::paced_retries(&world).await,
+            Script::ExclusiveShovelSource => crate::forwarding::shovels::exclusive_source(&world).await,
             Script::RenamedCluster => crate::forwarding::links::renamed_cluster(&world).await,
             Script::MovedUpstream => crate::forwarding::links::moved_upstream(&world).await,
             Script::RemovedLink => crate::forwarding::links::removed_link(&world).await,
@@ -372,6 +386,7 @@ impl Script {
             Script::PausedMinority => crate::legacy::scripts::paused_minority(&world).await,
             Script::ZonesFail => crate::zones::fail_in_turn(&world).await,
             Script::ChangeAtFormerLeader => crate::arguments::change_at_former_leader(&world).await,
+            Script::RacingChanges => crate::racing_changes::all_pairs(&world).await,
             Script::ChangesAmidConversions => crate::arguments::changes_amid_conversions(&world).await,
             Script::FanOut => crate::costs::fan_out(&world).await,
             Script::DeclarationsInStall => routes::scripts::declarations_in_stall(&world).await,

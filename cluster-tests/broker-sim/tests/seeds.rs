@@ -259,6 +259,26 @@ fn a_shovel_from_a_stream_goes_on_where_it_stopped() {
 }
 
 #[test]
+fn a_shovel_skips_nothing_of_a_stream_that_it_takes_for_a_queue() {
+    passes("run 1 --script undeclared-stream");
+}
+
+#[test]
+fn a_shovel_does_not_use_up_the_delivery_limit_of_its_source() {
+    passes("run 1 --script shovel-at-delivery-limit");
+}
+
+#[test]
+fn a_shovel_paces_its_retries_at_an_exchange_of_another_broker() {
+    passes("run 1 --script paced-retries");
+}
+
+#[test]
+fn a_shovel_reports_a_source_queue_that_stays_exclusive() {
+    passes("run 1 --script exclusive-shovel-source");
+}
+
+#[test]
 fn a_link_drains_and_deletes_its_former_queue() {
     passes("run 1 --script renamed-cluster");
     passes("run 1 --script moved-upstream");
@@ -389,6 +409,11 @@ fn unsynced_metadata_counts_towards_no_majority() {
 #[test]
 fn a_node_recovers_the_metadata_that_it_applied_and_forgot() {
     passes("run 1 --script applied-metadata-forgotten");
+}
+
+#[test]
+fn simultaneous_changes_of_settings_see_each_other() {
+    guards_against("racing-changes", &["outdated-plans"], "6 pairs");
 }
 
 #[test]

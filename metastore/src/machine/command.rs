@@ -4,7 +4,7 @@ use bytes::BufMut;
 use prost::Message;
 use warren_proto::ids::MachineVersion;
 
-use super::{encode, wire};
+use super::{decode, encode, wire};
 use crate::tree::{Op, Report, is_of_version_1, regexes};
 
 /// A request, unique in the cluster: the asking process and its own count.
@@ -58,6 +58,11 @@ impl Write {
     /// The operations.
     pub fn ops(&self) -> &[Op] {
         &self.ops
+    }
+
+    /// The operations that count towards [`MAX_OPS`](crate::tree::MAX_OPS).
+    pub fn op_count(&self) -> usize {
+        decode::count(&encode::ops(&self.ops))
     }
 
     /// Both writes as one command; the first says what is reported, or the other where it does not.

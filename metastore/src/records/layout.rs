@@ -53,6 +53,7 @@ const BACKUP_SCHEDULE: &str = "backup_schedule";
 const MARKS: &str = "marks";
 const RELOCATION: &str = "relocation";
 const RESTORES: &str = "restores";
+const SETTINGS_VERSION: &str = "settings_version";
 const SHOVEL_POSITIONS: &str = "shovel_positions";
 const SHOVEL_QUEUES: &str = "shovel_queues";
 const UPSTREAM_QUEUES: &str = "upstream_queues";
@@ -163,6 +164,10 @@ pub(crate) fn operator_policy(vhost: &str, name: &str) -> Path {
 /// Whether policies or operator policies lie at this component of a vhost's runtime parameters.
 pub(crate) fn holds_policies(component: &Component) -> bool {
     matches!(text(component), Some(POLICY | OPERATOR_POLICY))
+}
+
+pub(crate) fn settings_version(vhost: &str) -> Path {
+    self::vhost(vhost).child(word(SETTINGS_VERSION))
 }
 
 pub(crate) fn mark(vhost: &str, queue: &str, tool: &str) -> Path {

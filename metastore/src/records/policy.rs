@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::stored::{self, Invalid, Record, Stored, Unknown};
 use super::{layout, vhost};
 use crate::machine::Write;
-use crate::tree::{AbortCode, Comparison, Condition, Guard, Node, Op, Path, Pattern, Payload, Step, Tree};
+use crate::tree::{AbortCode, Condition, Op, Path, Payload, Tree};
 
 /// What a policy sets: values by key.
 pub type Definition = Map<String, Value>;
@@ -159,23 +159,6 @@ impl Policy {
     /// Removes it. To remove none is no error.
     pub fn clear(vhost: &str, name: &str) -> Write {
         Op::Delete(layout::policy(vhost, name).into()).into()
-    }
-
-    /// Aborts with `InUse` if a policy or operator policy of the vhost was added, changed or removed since `tree`.
-    pub fn require_all_unchanged(tree: &Tree, vhost: &str) -> Write {
-        // Revisions only rise, so a new or changed policy has a higher revision than any policy in `tree`. A removal
-        // lowers the count.
-        let unchanged = |directory: Path| {
-            let policies = || tree.node(&directory).into_iter().flat_map(Node::children);
-            let latest = policies().map(|(_, policy)| policy.properties().mod_revision).max().unwrap_or_default();
-            let those = |condition| Pattern::from(directory.clone()).join([Step::Where(condition)]);
-            Guard::All(vec![
-                Guard::Count(those(Condition::AnyName), Comparison::Eq, policies().count() as u64),
-                Guard::Absent(those(Condition::ModRevision(Comparison::Gt, latest))),
-            ])
-        };
-        let both = [layout::policies(vhost), layout::operator_policies(vhost)].map(unchanged);
-        Op::If(Guard::All(both.into()), Vec::new(), vec![Op::Abort(AbortCode::InUse)]).into()
     }
 }
 

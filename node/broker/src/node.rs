@@ -87,7 +87,7 @@ pub struct Broker {
     pub(crate) limits: Arc<ConnectionLimits>,
     /// Definitions that wait until the cluster has its nodes.
     pub(crate) waiting_definitions: parking_lot::Mutex<VecDeque<Arc<Document>>>,
-    pub(crate) policy_locks: crate::changes::PolicyLocks,
+    pub(crate) settings_locks: crate::changes::SettingsLocks,
     /// The state of services that are built on the broker, one of each type.
     pub(crate) services: parking_lot::Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
     pub(crate) polls: crate::moves::Polls,

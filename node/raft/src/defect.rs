@@ -51,6 +51,8 @@ pub enum Defect {
     NoMetadataLane,
     /// A prune counts a queue before its replicas have stored the seal.
     UnsyncedSeal,
+    /// A change of settings is written although another has come first.
+    OutdatedPlans,
 
     // Feature flags.
     /// A node takes a lease while another one is in force.

@@ -182,6 +182,28 @@ def test_a_plain_import_sets_all_policies_in_one_step(case: Case, tmp_path: Path
         equal(case.depth(queue), 9)
 
 
+def test_policies_that_exceed_one_step_are_refused_whole(case: Case, tmp_path: Path) -> None:
+    def large(name: str) -> Table:
+        return policy(name, {"federation-upstream": "-" * 60_000}, pattern=f"^{name}$")
+
+    def stored() -> int:
+        return len(ctl(case, "list_policies", "--no-table-headers").splitlines())
+
+    queues = [f"classic-{number}" for number in range(80)]
+    for queue in queues:
+        declare(case, queue, {})
+    unused = [large(f"unused-{number}") for number in range(80)]
+    words = importing(case, tmp_path, policies=[*unused, *map(large, queues)])
+    for options in ["--dry-run"], ["--force"]:
+        ctl(case, *words, *options, fails="80 policies of existing queues")
+    equal(stored(), 0)
+
+    # Policies that concern no queue take no room in the step, and neither do unchanged ones.
+    for count in 40, 80:
+        ctl(case, *importing(case, tmp_path, policies=[*unused, *map(large, queues[:count])]))
+        equal(stored(), 80 + count)
+
+
 def test_an_imported_limit_waits_for_its_dead_letter_route_and_is_reported(case: Case, tmp_path: Path) -> None:
     filled(case, 5)
     words = importing(

@@ -12,15 +12,13 @@ mod links;
 mod plan;
 mod policies;
 mod routes;
+mod turn;
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use tokio::time::Instant;
-use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::{Backlog, Cost, DeadLetterRoute, EffectiveSettings};
 use warren_metastore::projections::{Applied, Policies, QueueTarget, View};
 use warren_metastore::records::{Queue, Stored};
@@ -31,11 +29,8 @@ pub use impact::{Impact, Tense};
 pub use links::DisplacedLink;
 pub use plan::{DeletedQueue, Mode, Plan, Refusal, Remedy};
 pub use policies::PolicyEdit;
-pub(crate) use policies::PolicyLocks;
 use routes::Reach;
-
-/// Bounds a plan's wait for current metadata while the timeout of writes keeps being put off.
-const MAX_FENCE_WAIT: Duration = Duration::from_secs(3600);
+pub(crate) use turn::{SettingsLocks, is_outdated};
 
 /// The change of one queue's settings.
 #[derive(Debug, Clone)]
@@ -92,12 +87,6 @@ impl Change {
 }
 
 impl Broker {
-    /// Waits until this node has all changes of the metadata, since a plan from outdated policies could miss a loss.
-    /// Fails as a write would that has waited `since` then.
-    pub(crate) async fn await_current_metadata(&self, since: Instant) -> Result<(), WriteError> {
-        self.metadata.within_timeout(since, self.metadata.fence(MAX_FENCE_WAIT)).await?
-    }
-
     /// The plan that deletes these queues, with the messages of those that answer.
     #[warren_env::boxed]
     pub async fn plan_deletion(&self, queues: Vec<Queue>) -> Plan {

@@ -1,28 +1,20 @@
 //! Plans and applies the setting or clearing of one policy.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::{Backlog, Kind};
 use warren_env::blocking::in_place;
 use warren_env::time::Instant;
 use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
-use warren_metastore::records::Policy;
-use warren_metastore::tree::{AbortCode, MetaError};
 
-use super::{Change, Mode, Plan, Tense, addresses_of, links};
+use super::{Change, Mode, Plan, Tense, addresses_of, is_outdated, links};
 use crate::Broker;
 use crate::operations::Actor;
 use crate::operations::policy::{PolicySpec, SetError};
 
 /// Time for matching a pattern against all queues of a virtual host.
 const MATCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often an edit is planned at most. A plan is repeated only after a competing edit has succeeded, so the limit
-/// must exceed the number of edits that a tool sends at once.
-const MAX_PLANS: usize = 1000;
 
 /// What an operator does to a policy or an operator policy.
 #[derive(Debug, Clone)]
@@ -47,24 +39,6 @@ impl PolicyEdit {
     }
 }
 
-/// Lets this node change the policies of a virtual host one at a time. Two changes that are each harmless can drop
-/// messages together, and tools such as Terraform send theirs at once.
-#[derive(Default)]
-pub(crate) struct PolicyLocks(Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>);
-
-impl PolicyLocks {
-    pub(crate) async fn lock(&self, vhost: &str) -> tokio::sync::OwnedMutexGuard<()> {
-        let lock = {
-            let mut locks = self.0.lock();
-            locks.retain(|_, lock| lock.strong_count() > 0);
-            let lock = locks.get(vhost).and_then(Weak::upgrade).unwrap_or_default();
-            locks.insert(vhost.to_owned(), Arc::downgrade(&lock));
-            lock
-        };
-        lock.lock_owned().await
-    }
-}
-
 impl Broker {
     /// Plans the edit, and makes it unless `mode` refuses the plan. Only the plan of a dry run is sure to have the queues
     /// that can lose nothing.
@@ -76,7 +50,6 @@ impl Broker {
         edit: PolicyEdit,
         mode: Mode,
     ) -> Result<Plan, SetError> {
-        let since = tokio::time::Instant::now();
         let parameters = self.parameters();
         parameters.authorise_policy(actor, kind, edit.vhost()).await?;
         if let PolicyEdit::Set(spec) = &edit {
@@ -86,14 +59,8 @@ impl Broker {
             return Err(WriteError::Standby.into());
         }
 
-        let _lock = match mode {
-            Mode::DryRun => None,
-            Mode::Safe | Mode::Force => {
-                Some(self.metadata.within_timeout(since, self.policy_locks.lock(edit.vhost())).await?)
-            }
-        };
-        for _ in 0..MAX_PLANS {
-            self.await_current_metadata(since).await?;
+        let mut turn = self.settings_turn(edit.vhost(), mode).await?;
+        while let Some(guard) = turn.next_plan().await? {
             let view = self.metadata.projections().load();
             let plan = self.plan_policy(&view, kind, &edit, mode).await?;
             plan.check(mode)?;
@@ -101,14 +68,12 @@ impl Broker {
                 return Ok(plan);
             }
 
-            // The lock is local to this node, so another node may have changed the policies since the plan was made.
-            let guard = Policy::require_all_unchanged(view.tree(), edit.vhost());
             let written = match &edit {
                 PolicyEdit::Set(spec) => parameters.store_policy(actor, kind, spec.clone(), guard).await,
                 PolicyEdit::Clear { vhost, name } => parameters.remove_policy(actor, kind, vhost, name, guard).await,
             };
             match written {
-                Err(SetError::Write(WriteError::Refused(MetaError::Aborted { code: AbortCode::InUse }))) => continue,
+                Err(SetError::Write(error)) if is_outdated(&error) => continue,
                 written => written?,
             }
             for loss in plan.losses(Tense::Past) {
@@ -116,7 +81,7 @@ impl Broker {
             }
             return Ok(plan);
         }
-        Err(WriteError::Timeout.into())
+        Err(SetError::Contended(edit.vhost().to_owned()))
     }
 
     async fn plan_policy(&self, view: &View, kind: Kind, edit: &PolicyEdit, mode: Mode) -> Result<Plan, SetError> {

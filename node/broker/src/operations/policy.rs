@@ -71,6 +71,9 @@ pub enum SetError {
     /// The change would lose messages.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// Other changes of the vhost's settings kept coming first.
+    #[error("The settings of virtual host '{0}' are being modified concurrently: try again")]
+    Contended(String),
     /// The metadata write failed.
     #[error(transparent)]
     Write(#[from] WriteError),

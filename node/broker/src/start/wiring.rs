@@ -169,7 +169,7 @@ impl Shared {
             quotas,
             services: parking_lot::Mutex::default(),
             polls: crate::moves::Polls::default(),
-            policy_locks: crate::changes::PolicyLocks::default(),
+            settings_locks: crate::changes::SettingsLocks::default(),
             waiting_definitions: parking_lot::Mutex::default(),
 
             queue_transport: Arc::clone(&self.hosts.queue_transport),

@@ -214,6 +214,7 @@ impl From<SetError> for Error {
             SetError::NoSuchVhost(_) => Code::NoSuchVhost,
             SetError::NoSuchUser(_) => Code::NoSuchUser,
             SetError::NotFound => Code::NotFound,
+            SetError::Contended(_) => Code::Unavailable,
             SetError::Denied(_) => Code::AccessRefused,
             SetError::Refused(refusal) => return (&refusal).into(),
             SetError::Write(error) => return error.into(),

@@ -123,6 +123,11 @@ pub enum ImportFailure {
     Refused(Refusal),
     /// The object is invalid, or the cluster cannot take it.
     Rejected,
+    /// The policies and arguments that must change together exceed one metadata command.
+    StepTooLarge {
+        /// Their virtual host.
+        vhost: String,
+    },
     /// The importing user was deleted or demoted, or its token has expired.
     Revoked,
     /// The metadata has no majority, so the object was not written.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use warren_cluster::metadata::WriteError;
 
+use super::step::check_step_size;
 use super::{Failure, ImportError, ImportOptions, Imported, Patches, Rehearsal, Rejection};
 use crate::Broker;
 use crate::changes::Plan;
@@ -48,6 +49,8 @@ impl Broker {
             let patches = patches.get(name).map_or(&[][..], Vec::as_slice);
             let step = self.plan_step(actor, name, patches, imported.policies(), &after).await;
             let mut step = step.map_err(|error| Failure::from(error).of_settings(name))?;
+            let size = warren_env::blocking::in_place(|| check_step_size(name, [&now, &after], &step.arguments));
+            size.map_err(|why| why.of_settings(name))?;
             plan.queues.append(&mut step.queues);
             plan.arguments.append(&mut step.arguments);
             plan.links.append(&mut step.links);

@@ -110,7 +110,8 @@ impl Parameters {
             Kind::Policy => Policy::clear(vhost, name),
             Kind::Operator => OperatorPolicy::clear(vhost, name),
         };
-        self.metadata.write(guard.and(write)).by(actor.name()).await?;
+        let written = self.metadata.write(guard.and(write)).by(actor.name()).await;
+        written.map_err(|error| SetError::of_write(error, vhost))?;
         tracing::info!(%actor, ?kind, policy = name, vhost, "a policy was cleared");
         Ok(())
     }

@@ -167,7 +167,7 @@ fn failed(error: &ImportError, options: ImportOptions) -> Error {
     let message = format!("{IMPORT_FAILED}{error}");
     match &error.kind {
         ImportFailure::Refused(refusal) => Error::refused(refusal, &command(options)),
-        ImportFailure::Rejected => Error::because(Cause::ImportRejected, message),
+        ImportFailure::Rejected | ImportFailure::StepTooLarge { .. } => Error::because(Cause::ImportRejected, message),
         ImportFailure::Revoked => Error::new(Code::AccessRefused, message),
         ImportFailure::NoQuorum => Error::because(Cause::NoQuorum, message),
         ImportFailure::Timeout => Error::new(Code::Timeout, message),

@@ -14,13 +14,14 @@ use warren_cluster::feature_flags::FlagRequired;
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_cluster::field_json::encoded;
 use warren_cluster::metadata::WriteError;
+use warren_metastore::machine::Write;
 use warren_metastore::projections::{Policies, QueueTarget};
-use warren_metastore::records::{Queue, Stored};
-use warren_metastore::tree::MetaError;
+use warren_metastore::records::Queue;
 use warren_proto::table::{FieldTable, FieldValue};
 
 use super::AdminError;
 use crate::access::{Permission, Resource};
+use crate::changes::is_outdated;
 use crate::operations::Actor;
 use crate::operations::arguments::{self, Named};
 use crate::operations::rules::ATTEMPTS;
@@ -53,8 +54,9 @@ impl Broker {
         patch: &FieldTable,
         mode: Mode,
     ) -> Result<Plan, AdminError> {
-        for _ in 0..ATTEMPTS {
-            self.prepare_change(actor, &[queue]).await?;
+        self.prepare_change(actor, &[queue]).await?;
+        let mut turn = self.settings_turn(&queue.vhost, mode).await?;
+        while let Some(guard) = turn.next_plan().await? {
             let mut plan = self.plan_arguments(queue, patch, None)?;
             self.authorise_plan(actor, &plan).await?;
             self.assess(vec![&mut plan.effect], &self.metadata.projections().load()).await;
@@ -64,11 +66,12 @@ impl Broker {
             }
 
             if !plan.changes.is_empty() {
-                if !self.replace_record(actor, &plan.effect.queue, &plan.queue).await? {
+                if !self.replace_record(actor, guard.and(plan.queue.update(plan.effect.queue.mod_revision))).await? {
                     continue;
                 }
                 self.report_change(actor, &plan);
             }
+            drop(turn);
             // Wait also if nothing has changed: the call may repeat one that found the queue unavailable.
             return self.await_arguments(queue).await.map(|()| plan);
         }
@@ -87,7 +90,7 @@ impl Broker {
                 return Ok(());
             }
 
-            if self.replace_record(actor, &stored, &stored.with_former_arguments(Vec::new())).await? {
+            if self.replace_record(actor, stored.with_former_arguments(Vec::new()).update(stored.mod_revision)).await? {
                 tracing::info!(%actor, queue = &*queue.name, vhost = &*queue.vhost, "previous queue arguments forgotten");
                 self.add_to_history("queue.arguments.forgotten", actor, &stored, [("former_arguments", former.into())]);
                 return Ok(());
@@ -171,11 +174,11 @@ impl Broker {
         hosts.map(|node| node.machine_version).min().unwrap_or(0).max(queue.machine_version)
     }
 
-    /// Returns false if another write has changed the record since it was read.
-    async fn replace_record(&self, actor: &Actor, stored: &Stored<Queue>, new: &Queue) -> Result<bool, WriteError> {
-        match self.metadata.write(new.update(stored.mod_revision)).by(actor.name()).await {
+    /// Returns false if another write has come first.
+    async fn replace_record(&self, actor: &Actor, write: Write) -> Result<bool, WriteError> {
+        match self.metadata.write(write).by(actor.name()).await {
             Ok(_) => Ok(true),
-            Err(WriteError::Refused(MetaError::MismatchingNode { .. } | MetaError::NodeNotFound { .. })) => Ok(false),
+            Err(error) if is_outdated(&error) => Ok(false),
             Err(error) => Err(error),
         }
     }

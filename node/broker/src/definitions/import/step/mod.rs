@@ -4,44 +4,41 @@
 //! other, a queue could meet a new limit without the new overflow, or a policy without the one that outranks it, and drop
 //! messages that neither its old nor its new settings drop.
 
-use std::cmp::Reverse;
+mod write;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 
 use serde_json::Value;
-use warren_cluster::metadata::WriteError;
 use warren_cluster::policy::Kind;
 use warren_metastore::machine::Write;
-use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
+use warren_metastore::projections::{Applied, Policies, QueueTarget, VhostView, View};
 use warren_metastore::records::{OperatorPolicy, Policy, QueueKind};
-use warren_metastore::tree::{MetaError, Tree};
+use warren_metastore::tree::Tree;
 
-use super::target::Target;
 use super::{Failure, ImportError, Rejection, Run, named_parameter};
 use crate::Broker;
-use crate::changes::{Change, Plan, Tense};
+use crate::changes::{Change, Plan};
 use crate::definitions::document;
 use crate::definitions::queue_arguments::{Patch, Patches};
+use crate::extension::UPSTREAM;
 use crate::operations::Actor;
 use crate::operations::admin::AdminError;
-use crate::operations::admin::arguments;
-use crate::operations::rules::ATTEMPTS;
+pub(super) use write::check_step_size;
 
 /// A valid policy or operator policy of the document.
 struct Staged {
     kind: Kind,
     policy: Policy,
-    /// How error messages name the policy.
-    what: String,
 }
 
 /// All that an import changes in the settings of one virtual host's queues.
+#[derive(Default)]
 pub(super) struct Step {
     vhost: Arc<str>,
-    /// The policies that differ from the stored ones, the highest priority first.
+    /// The policies that differ from the stored ones.
     staged: Vec<Staged>,
-    /// All of the virtual host's policies after the step.
+    /// All of the virtual host's policies after the step, unless another change comes first.
     policies: Policies,
     patches: Vec<Patch>,
     /// The queues that get other settings from the policies alone. Their costs are the worst case.
@@ -56,6 +53,13 @@ impl Staged {
             Kind::Policy => self.policy.set(),
             Kind::Operator => OperatorPolicy(self.policy.clone()).set(),
         }
+    }
+
+    /// How error messages name the policy.
+    fn what(&self) -> String {
+        let Policy { vhost, name, .. } = &self.policy;
+        let noun = if self.kind == Kind::Policy { "policy" } else { "operator policy" };
+        format!("{noun} '{name}' in virtual host '{vhost}'")
     }
 
     fn bytes(&self) -> usize {
@@ -74,14 +78,7 @@ impl Staged {
 
 impl Step {
     /// The `earlier` policies are stored before the step. Blocks while it matches the policies against the queues.
-    fn new(
-        name: Arc<str>,
-        vhost: &VhostView,
-        mut staged: Vec<Staged>,
-        earlier: &[Staged],
-        patches: Vec<Patch>,
-    ) -> Self {
-        staged.sort_by_key(|one| Reverse(one.policy.priority));
+    fn new(name: Arc<str>, vhost: &VhostView, staged: Vec<Staged>, earlier: &[Staged], patches: Vec<Patch>) -> Self {
         let policies = with_staged(vhost, earlier.iter().chain(&staged));
         let affected = Change::of_policies(vhost.queues().map(|queue| &**queue), vhost.policies(), &policies);
         let affected = without_patched(affected, &patches);
@@ -125,16 +122,23 @@ fn with_staged<'a>(vhost: &VhostView, staged: impl Iterator<Item = &'a Staged>) 
     })
 }
 
-/// Returns the policies that concern existing queues, and those that can be stored first without any effect on them.
+/// Returns the policies that concern existing queues or federated exchanges, and those that can be stored first without any effect on them.
 /// The document's new queues need the second kind from their start.
 fn split_by_effect(vhost: &VhostView, mut harmless: Vec<Staged>) -> (Vec<Staged>, Vec<Staged>) {
+    let is_federated = |applied: &Applied| {
+        applied.definition().is_some_and(|definition| definition.keys().any(|key| key.starts_with(UPSTREAM)))
+    };
+    let exchanges = vhost.exchanges().map(|exchange| Arc::clone(&exchange.record().name));
+    let federated: Vec<Arc<str>> = exchanges.filter(|name| is_federated(&vhost.policies().of_exchange(name))).collect();
+
     let mut relevant = Vec::new();
     // Holding back a policy can let another one apply, so repeat until the rest changes nothing.
     loop {
         let policies = with_staged(vhost, harmless.iter());
         let mut in_force = BTreeSet::new();
-        for queue in vhost.queues() {
-            let [before, after] = [&**vhost.policies(), &policies].map(|all| all.of_queue(&queue.name, queue.kind));
+        let both = [&**vhost.policies(), &policies];
+        let of_queues = vhost.queues().map(|queue| both.map(|all| all.of_queue(&queue.name, queue.kind)));
+        for [before, after] in of_queues.chain(federated.iter().map(|name| both.map(|all| all.of_exchange(name)))) {
             if before != after {
                 let applied = [before.policy, before.operator_policy, after.policy, after.operator_policy];
                 in_force.extend(applied.into_iter().flatten().map(|policy| Arc::clone(&policy.name)));
@@ -209,8 +213,11 @@ impl Run<'_> {
         let view = self.target.metadata.projections().load();
         let has_queues =
             |name: &str| self.target.node.is_some() && view.vhost(name).is_some_and(|of| of.queue_count() > 0);
-        let (changed, mut harmless): (Vec<Staged>, Vec<Staged>) =
-            staged.into_iter().partition(|one| has_queues(&one.policy.vhost) && !one.is_stored(view.tree()));
+        let (mut changed, unplanned): (Vec<Staged>, Vec<Staged>) =
+            staged.into_iter().partition(|one| has_queues(&one.policy.vhost));
+        self.each(&unplanned, Staged::what, |one| Ok(Some((one.write(), one.bytes())))).await?;
+        // Writing an unchanged policy could undo another change without a plan.
+        self.count.add(changed.extract_if(.., |one| one.is_stored(view.tree())).count());
 
         let mut by_vhost: BTreeMap<Arc<str>, Vec<Staged>> =
             patches.keys().map(|name| (Arc::clone(name), Vec::new())).collect();
@@ -220,14 +227,16 @@ impl Run<'_> {
         let step = |(name, staged): (Arc<str>, Vec<Staged>)| {
             let vhost = view.vhost(&name)?;
             let patches = patches.remove(&name).unwrap_or_default();
-            let (relevant, mut others) = split_by_effect(vhost, staged);
-            let step = Step::new(name, vhost, relevant, &others, patches);
-            harmless.append(&mut others);
-            Some(step)
+            let (relevant, harmless) = split_by_effect(vhost, staged);
+            Some((Step::new(name, vhost, relevant, &harmless, patches), harmless))
         };
-        let steps = warren_env::blocking::in_place(|| by_vhost.into_iter().filter_map(step).collect());
+        let planned: Vec<_> = warren_env::blocking::in_place(|| by_vhost.into_iter().filter_map(step).collect());
 
-        self.each(&harmless, |one| one.what.clone(), |one| Ok(Some((one.write(), one.bytes())))).await?;
+        let mut steps = Vec::new();
+        for (step, harmless) in planned {
+            self.store_harmless(Arc::clone(&step.vhost), harmless).await?;
+            steps.push(step);
+        }
         Ok(steps)
     }
 
@@ -239,9 +248,9 @@ impl Run<'_> {
     ) -> Result<Vec<Staged>, ImportError> {
         let mut staged = BTreeMap::new();
         let mut add = |kind: Kind, what: String, checked: Result<Option<Policy>, Rejection>| {
-            if let Some(policy) = checked.map_err(|why| Failure::from(why).of(what.clone()))? {
+            if let Some(policy) = checked.map_err(|why| Failure::from(why).of(what))? {
                 let key = (kind == Kind::Operator, Arc::clone(&policy.vhost), Arc::clone(&policy.name));
-                staged.insert(key, Staged { kind, policy, what });
+                staged.insert(key, Staged { kind, policy });
             }
             Ok::<(), ImportError>(())
         };
@@ -253,93 +262,5 @@ impl Run<'_> {
             add(Kind::Operator, named_parameter(of), self.operator_policy(of))?;
         }
         Ok(staged.into_values().collect())
-    }
-
-    /// Applies a step, and reports what it has cost the queues whose arguments do not change.
-    pub(super) async fn take(&self, step: Step) -> Result<(), ImportError> {
-        let losses = self.write_step(&step).await.map_err(|why| why.of_settings(&step.vhost))?;
-        self.count.add(step.staged.len());
-        losses.into_iter().for_each(|loss| self.notice(loss));
-        Ok(())
-    }
-
-    /// Returns the losses.
-    async fn write_step(&self, step: &Step) -> Result<Vec<String>, Failure> {
-        // A rehearsal takes no steps.
-        let Some(node) = self.target.node else { return Ok(Vec::new()) };
-        let _lock = node.policy_locks.lock(&step.vhost).await;
-
-        for _ in 0..ATTEMPTS {
-            // Plan again, since backlogs may have grown while the document's other objects were imported.
-            let plan = self.plan_again(node, step).await?;
-            plan.check(self.mode)?;
-            self.check_actor()?;
-            let losses = plan.losses(Tense::Past);
-            let mut plans = plan.arguments;
-
-            // Put the queues whose policies also change first: only their records must be written in the same command
-            // as the policies.
-            let has_other_policies = |plan: &arguments::Plan| plan.effect.before != plan.effect.after;
-            plans.sort_by_key(|plan| !has_other_policies(plan));
-            let others = step.staged.len() + step.objects.len();
-            let coupled = others + plans.iter().filter(|plan| has_other_policies(plan)).count();
-            let records = plans.iter().map(|plan| plan.queue.update(plan.effect.queue.mod_revision));
-            let policies = step.staged.iter().map(Staged::write);
-            let writes: Vec<Write> = policies.chain(step.objects.iter().cloned()).chain(records).collect();
-
-            let mut written = 0;
-            let outcome = self.write_in_order(&step.vhost, &writes, coupled, &mut written).await;
-            plans.truncate(written.saturating_sub(others));
-            plans.iter().for_each(|plan| node.report_change(self.actor, plan));
-            self.updated.lock().append(&mut plans);
-
-            match outcome {
-                // Another write has changed one of the records since it was read.
-                Err(WriteError::Refused(MetaError::MismatchingNode { .. } | MetaError::NodeNotFound { .. })) => {}
-                outcome => return outcome.map(|()| losses).map_err(Failure::from),
-            }
-        }
-        Err(AdminError::Contended(step.vhost.to_string()).into())
-    }
-
-    async fn plan_again(&self, node: &Broker, step: &Step) -> Result<Plan, AdminError> {
-        // Write the new policies too. A queue that this step creates gets its length limit from those policies.
-        let writes: Vec<Write> = step.staged.iter().map(Staged::write).chain(step.objects.iter().cloned()).collect();
-        let after = node.metadata.fork();
-        let on_copy = Run::new(Target { metadata: &after, ..self.target }, self.actor, self.count, self.mode);
-        on_copy.write_in_order(&step.vhost, &writes, 0, &mut 0).await?;
-
-        let view = after.projections().load();
-        node.plan_step(self.actor, &step.vhost, &step.patches, &step.policies, &view).await
-    }
-
-    /// Applies `writes` as one command, and counts the applied ones in `written`. A command that is too large is split.
-    /// The first `coupled` writes belong together, so a notice reports a split that separates them.
-    async fn write_in_order(
-        &self,
-        vhost: &str,
-        writes: &[Write],
-        coupled: usize,
-        written: &mut usize,
-    ) -> Result<(), WriteError> {
-        let mut pending: Vec<Range<usize>> = Vec::from_iter((!writes.is_empty()).then_some(0..writes.len()));
-        while let Some(Range { start, end }) = pending.pop() {
-            let ops = writes[start..end].iter().flat_map(|write| write.ops().iter().cloned()).collect();
-            match self.target.metadata.write(Write::new(ops)).await {
-                Ok(_) => *written = end,
-                Err(WriteError::Refused(MetaError::TxnTooLarge)) if end - start > 1 => {
-                    let split = if (start + 1..end).contains(&coupled) { coupled } else { start.midpoint(end) };
-                    if (start, end) == (0, coupled) {
-                        self.notice(format!(
-                            "the policies of virtual host '{vhost}' are too large for one step, so its queues pass \
-                             through settings in between"
-                        ));
-                    }
-                    pending.extend([split..end, start..split]);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
 }
