@@ -154,3 +154,29 @@ fn a_limit_below_the_oldest_version_that_serves_is_raised_with_a_warning() {
     amqp::declare_and_publish(&cluster[0], "raised");
     wait_effective(&cluster[0], "raised", &[8]);
 }
+
+#[test]
+fn a_node_from_0_9_does_not_start_while_a_policy_would_begin_to_cut_a_classic_queue() {
+    const OF_0_9: &str = "quorum_queue.machine_version_limit = 9\n";
+    let mut cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.10.0").lay_out(3);
+    cluster[2].configure(|text| text + OF_0_9);
+    cluster.start_all();
+    amqp::with_channel(&cluster[0], async |channel| amqp::declare(&channel, "jobs", "classic", &[]).await);
+    let set_policy = |node: &Node, apply_to: &str| {
+        let definition = r#"{"dead-letter-strategy": "at-most-once", "max-length": 5}"#;
+        node.ctl_ok(&["set_policy", "cap", "^jobs$", definition, "--apply-to", apply_to]);
+    };
+    set_policy(&cluster[0], "queues");
+
+    // A node that has run this release already applies the policy.
+    cluster[1].stop(Stop::Terminate);
+    cluster.restart(1);
+
+    cluster[2].stop(Stop::Terminate);
+    cluster[2].configure(|text| text.replace(OF_0_9, ""));
+    let (code, log) = cluster[2].refused_start(SOON);
+    assert!(code == Some(78) && log.contains("'cap'") && log.contains("--apply-to quorum_queues"), "{code:?}: {log}");
+
+    set_policy(&cluster[0], "quorum_queues");
+    cluster.restart(2);
+}

@@ -101,7 +101,7 @@ fn exit_of_start(error: &StartError) -> Exit {
         StartError::Store(StoreError::Corrupt(_) | StoreError::Newer(_)) => Exit::Config,
         StartError::Host(warren_raft::runtime::StartError::Store(StoreError::Corrupt(_))) => Exit::Config,
         StartError::Store(_) => Exit::Io,
-        StartError::Removed => Exit::Config,
+        StartError::Removed | StartError::LossyPolicy(_) => Exit::Config,
         StartError::Flags(FlagsError::Incompatible(_) | FlagsError::Sync(_)) => Exit::Unavailable,
         StartError::Flags(_) => Exit::Config,
         StartError::NoLeader { .. }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use warren_broker::extension::SHOVEL;
+use warren_broker::start::{LossyPolicy, gained_policies};
 use warren_management::wire::Request;
 use warren_metastore::projections::{Applied, Policies};
 use warren_metastore::records::{ApplyTo, MqttSession, Policy, QueueKind};
@@ -18,8 +19,6 @@ use crate::config::Configuration;
 /// Objects that one warning names. The running node reads only a limited output.
 const MAX_NAMED: usize = 5;
 const STRATEGY: &str = "dead-letter-strategy";
-/// The policy keys that remove a queue's messages as soon as they apply.
-const LOSSY_KEYS: [&str; 4] = ["max-length", "max-length-bytes", "message-ttl", "expires"];
 
 /// A changed default. Warnings are printed in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -176,11 +175,6 @@ impl Configured<'_> {
     fn text(&self, key: &str) -> Option<&str> {
         self.setting(key)?.as_str()
     }
-
-    /// The policies that the previous release kept from this queue because of their dead-letter strategy.
-    fn gained_policies(&self) -> impl Iterator<Item = &Policy> {
-        self.policies().filter(|policy| self.kind == QueueKind::Classic && policy.definition.contains_key(STRATEGY))
-    }
 }
 
 /// Indexes for following dead letters to their targets, by virtual host and name.
@@ -249,13 +243,8 @@ impl Objects {
     /// Fails if a policy would begin to remove the messages of a classic queue as its node starts.
     pub fn check_policies(&self) -> Result<(), NotReady> {
         for configured in self.configured_queues() {
-            for policy in configured.gained_policies() {
-                if let Some(key) = LOSSY_KEYS.into_iter().find(|key| policy.definition.contains_key(*key)) {
-                    let queue = configured.queue;
-                    let queue = label(&queue.vhost, &queue.name);
-                    return Err(NotReady::LossyPolicy { policy: policy.name.to_string(), key, queue });
-                }
-            }
+            let Configured { queue, kind, policies, .. } = &configured;
+            LossyPolicy::check(&queue.vhost, &queue.name, *kind, policies)?;
         }
         Ok(())
     }
@@ -326,7 +315,7 @@ fn of_queue(configured: &Configured<'_>, nodes: usize) -> Vec<Change> {
     let takes_replicas = is_durable_classic && !queue.auto_delete && !is_of_session && is_unset("ha-mode");
     let has_default_limit = *kind == QueueKind::Quorum && is_unset("delivery-limit");
     selected([
-        (Change::PolicyForClassicQueues, configured.gained_policies().next().is_some()),
+        (Change::PolicyForClassicQueues, gained_policies(configured.kind, &configured.policies).next().is_some()),
         (Change::RouteOfUnfitPolicy, *lacks_fit_policy && policies.policy.is_some()),
         (Change::PoisonMessages, has_default_limit && is_unset("dead-letter-exchange")),
         (Change::Replicas, takes_replicas && nodes >= 3),

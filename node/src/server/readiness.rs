@@ -34,11 +34,8 @@ pub enum NotReady {
         limit / 1_000_000
     )]
     DiskSpace { free: u64, limit: u64 },
-    #[error(
-        "the policy '{policy}' would begin to apply to the classic queue {queue}, and its {key} could drop messages: \
-         set it again with `--apply-to quorum_queues`, or without dead-letter-strategy if it is meant for that queue"
-    )]
-    LossyPolicy { policy: String, key: &'static str, queue: String },
+    #[error(transparent)]
+    LossyPolicy(#[from] warren_broker::start::LossyPolicy),
 }
 
 /// What a running node of the previous release says about itself.

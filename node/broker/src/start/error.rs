@@ -65,6 +65,9 @@ pub enum StartError {
     /// Its feature flags do not let it start.
     #[error(transparent)]
     Flags(#[from] FlagsError),
+    /// The upgrade of this node would drop messages.
+    #[error("{0}. Use a running node for that, or start 0.9 on this one again")]
+    LossyPolicy(#[from] super::LossyPolicy),
     /// What a new cluster starts with could not be written.
     #[error("failed to create the default virtual host and user: {0}")]
     Defaults(#[from] WriteError),

@@ -4,6 +4,7 @@ mod background;
 mod disks;
 mod error;
 mod group_metadata;
+mod lossy_policies;
 mod membership;
 mod peers;
 mod queues;
@@ -26,6 +27,7 @@ use warren_queues::quorum::Config;
 use warren_raft::transport::{CallHandler, CallTarget, Introduction, Suspicion, Transport, TransportConfig};
 
 pub use error::StartError;
+pub use lossy_policies::{LossyPolicy, gained_policies};
 pub use voter::LeavingVoter;
 
 use crate::config::NodeConfig;
@@ -85,6 +87,8 @@ impl Broker {
         });
         membership::wait_for_metadata(&broker).await?;
         broker.clock.settle(&broker.metadata).await;
+        // Queues take their settings from the policies once the metadata is marked as current.
+        broker.check_gained_policies()?;
         broker.metadata.set_current();
 
         classic::report_corruption(&corruption, &broker.metadata, broker.me);
