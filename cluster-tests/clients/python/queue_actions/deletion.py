@@ -72,6 +72,17 @@ def test_deletions_on_request_name_their_user(case: Case) -> None:
     assert not is_logged(case, DELETED, "queue=empty")
 
 
+def test_a_queue_that_was_just_emptied_is_not_logged(case: Case) -> None:
+    for number in range(20):
+        case.queue(f"emptied-{number}", 1, queue_type="quorum")
+        take(case, f"emptied-{number}", auto_ack=True)
+        case.channel.queue_delete(f"emptied-{number}")
+    case.queue("witness", 1, queue_type="quorum")
+    case.channel.queue_delete("witness")
+    await_log(case, DELETED, "queue=witness")
+    equal([number for number in range(20) if is_logged(case, DELETED, f"queue=emptied-{number}")], [])
+
+
 def test_queues_that_end_with_their_clients_are_logged(case: Case) -> None:
     ctl(case, "set_policy", "keep", ".*", PROTECTED)
     owner = case.pika()

@@ -102,10 +102,13 @@ impl QueueHosts {
         }
     }
 
-    /// Reports the number of messages in this node's member of a deleted queue. Every member does, since there may be
-    /// no leader.
+    /// Reports the number of messages in this node's member of a deleted queue. A follower may lack the last
+    /// acknowledgements, so it reports only if there is no leader to do that.
     #[warren_env::boxed]
     pub async fn report_deleted_member(&self, queue: &Queue) {
+        if self.quorum.leader(queue.group).is_some_and(|leader| leader != self.me && self.metadata.is_up(leader)) {
+            return;
+        }
         for (_, messages) in self.quorum.inspect(&[queue.group], |machine| machine.stats().messages()).await {
             self.metadata.events().deletions.report(queue, messages);
         }
