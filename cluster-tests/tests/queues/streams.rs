@@ -65,7 +65,7 @@ fn await_identical(cluster: &Cluster) {
 
 #[test]
 fn clients_of_all_protocols_publish_and_replay() {
-    suite("over_amqp091,over_amqp10,frames,over_http,initial_offsets,lost_chunks,memory,over_rstream");
+    suite("over_amqp091,over_amqp10,frames,over_http,initial_offsets,lost_chunks,memory,sub_batches,over_rstream");
 }
 
 #[test]

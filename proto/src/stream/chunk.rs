@@ -99,12 +99,6 @@ impl Chunk {
         self.at(TIMESTAMP).get_u64()
     }
 
-    /// The messages outside compressed sub-batches, with their offsets.
-    pub fn messages(&self) -> impl Iterator<Item = (u64, &[u8])> {
-        self.entries()
-            .flat_map(|(first, entry)| (first..first.saturating_add(entry.records().into())).zip(entry.messages()))
-    }
-
     /// The entries, each with the offset of its first message.
     pub fn entries(&self) -> impl Iterator<Item = (u64, Entry<'_>)> {
         let mut rest = self.at(HEADER);

@@ -1,5 +1,7 @@
 //! Entries: one message, or a sub-batch that its publisher packed and perhaps compressed.
 
+use super::compression::{self, UnpackError};
+
 const SUB_BATCH: u8 = 0x80;
 const SIMPLE_HEADER: usize = 4;
 const SUB_BATCH_HEADER: usize = 11;
@@ -40,15 +42,48 @@ impl<'a> Entry<'a> {
         (kind >> 4) & 7 <= MAX_COMPRESSION && records > 0 && (records * 4..=max_uncompressed).contains(&size)
     }
 
-    /// The messages in it; none if it is compressed.
+    /// Whether it is a sub-batch, compressed or not.
+    #[inline]
+    pub fn is_sub_batch(self) -> bool {
+        self.0[0] >= SUB_BATCH
+    }
+
+    /// The most bytes that [`unpack`](Self::unpack) returns.
+    pub fn unpacked_len(self) -> usize {
+        match *self.0 {
+            [0x90..=u8::MAX, _, _, a, b, c, d, ..] => u32::from_be_bytes([a, b, c, d]) as usize,
+            _ => self.0.len(),
+        }
+    }
+
+    /// All its messages as a run of simple entries, which [`plain_messages`] reads. Fails if one of them is missing.
+    pub fn unpack(self) -> Result<Vec<u8>, UnpackError> {
+        let plain = match self.0[0] >> 4 {
+            0..8 => self.0.to_vec(),
+            8 => self.0[SUB_BATCH_HEADER..].to_vec(),
+            kind => compression::decompress(kind & 7, &self.0[SUB_BATCH_HEADER..], self.unpacked_len())?,
+        };
+
+        let declared = self.records();
+        let found = plain_messages(&plain).take(declared.into()).count() as u16;
+        if found == declared { Ok(plain) } else { Err(UnpackError::MissingMessages { declared, found }) }
+    }
+
+    /// The messages that can be read in place. A compressed sub-batch has none, and needs [`unpack`](Self::unpack).
     pub fn messages(self) -> impl Iterator<Item = &'a [u8]> {
-        let mut rest = match self.0[0] >> 4 {
+        let plain = match self.0[0] >> 4 {
             0..8 => self.0,
             8 => &self.0[SUB_BATCH_HEADER..],
             _ => &[],
         };
-        (0..self.records()).map_while(move |_| Some(&Entry::read(&mut rest)?.0[SIMPLE_HEADER..]))
+        plain_messages(plain).take(self.records().into())
     }
+}
+
+/// The messages in a run of simple entries, up to the first that is truncated.
+#[inline]
+pub fn plain_messages(mut entries: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || Some(&Entry::read(&mut entries)?.0[SIMPLE_HEADER..]))
 }
 
 /// An entry of a `Publish` frame.

@@ -2,6 +2,7 @@
 
 mod bloom;
 mod chunk;
+mod compression;
 mod entry;
 mod offset;
 mod request;
@@ -11,7 +12,8 @@ mod tests;
 
 pub use bloom::ChunkFilter;
 pub use chunk::{Chunk, ChunkBuilder, ChunkError};
-pub use entry::{Entry, Published, PublishedEntries};
+pub use compression::UnpackError;
+pub use entry::{Entry, Published, PublishedEntries, plain_messages};
 pub use offset::{OffsetSpec, parse_age};
 pub use request::{Call, FrameError, Properties, Request, split_frame};
 pub use response::{Code, FrameWriter, RESPONSE, key};

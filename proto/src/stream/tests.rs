@@ -23,10 +23,10 @@ fn every_flipped_bit_and_every_cut_of_a_chunk_is_detected() {
 }
 
 #[test]
-fn a_compressed_sub_batch_takes_its_offsets_and_yields_no_message() {
+fn a_sub_batch_takes_an_offset_for_each_message() {
     let plain = b"\x80\0\x02\0\0\0\x0a\0\0\0\x0a\0\0\0\x01a\0\0\0\x01b";
     let chunk = chunk(&[&plain[..], b"\x90\0\x03\0\0\0\x20\0\0\0\x01z", b"\0\0\0\x01c"].concat(), &[""; 3]);
-    assert_eq!(chunk.messages().collect::<Vec<_>>(), [(10, &b"a"[..]), (11, b"b"), (15, b"c")]);
+    assert_eq!(chunk.entries().map(|(first, _)| first).collect::<Vec<_>>(), [10, 12, 15]);
     assert_eq!(chunk.next_offset(), 16);
 }
 

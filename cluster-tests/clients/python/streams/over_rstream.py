@@ -72,8 +72,8 @@ async def test_sub_batches(case: Case) -> None:
         await until(lambda: case.depth() == 6)
         case.channel.basic_publish("", "q", "m")
         equal([bytes(message.body) for _, message in await read(consumer, 7, decoder=rstream.amqp_decoder)], [b"m"] * 7)
-    equal(Reader(case, offset=0).offsets(4), [3, 4, 5, 6])
-    for credit, offsets in [(2, [3, 4]), (9, [3, 4, 5, 6])]:
+    equal(Reader(case, offset=0).offsets(7), list(range(7)))
+    for credit, offsets in [(2, [0, 1]), (9, list(range(7)))]:
         equal([message.annotations["x-stream-offset"] for message in drain(case.proton(), {}, credit)[0]], offsets)
 
 

@@ -9,11 +9,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tokio::time::timeout;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::StreamCursor;
-use warren_proto::stream::Chunk;
+use warren_proto::stream::{Chunk, Entry, UnpackError};
 use warren_raft::meter::Charge;
 use warren_stream_store::{Chunks, READ_BYTES};
 
@@ -28,6 +29,10 @@ const SMALL_READ: u64 = 64 << 10;
 const KEEP_FOR: Duration = Duration::from_secs(1);
 /// How long [`Reader::wait_for`] may delay its result to read a released buffer again.
 const REFILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The size in bytes above which a sub-batch is unpacked on the blocking pool.
+const INLINE_UNPACK: usize = 256 << 10;
+/// The larger sub-batches that a node unpacks at a time. The budget counts their memory only afterwards.
+pub(super) const CONCURRENT_UNPACKS: usize = 4;
 
 /// Why a reader cannot go on.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,11 +45,30 @@ pub enum ReadError {
         "offset {0} is missing or corrupt on every replica: subscribe at a later offset, or run discard_lost_segments"
     )]
     Lost(u64),
+    /// A publisher has sent a sub-batch whose messages cannot be read.
+    #[error("cannot read the sub-batch at offset {first}: {cause}; subscribe at offset {next} to skip it")]
+    Unreadable {
+        /// The offset of its first message.
+        first: u64,
+        /// The offset after its last message.
+        next: u64,
+        /// What is wrong with it.
+        cause: UnpackError,
+    },
+}
+
+/// The messages of a sub-batch, kept while a consumer takes them in several batches.
+struct Unpacked {
+    first_offset: u64,
+    plain: Bytes,
+    _charge: Charge,
 }
 
 /// What is left of one read; never empty.
 struct Buffer {
     chunks: VecDeque<Chunk>,
+    /// The sub-batch that was unpacked last.
+    unpacked: Option<Unpacked>,
     /// Whether the buffer may be kept while the reader waits for its consumer.
     admitted: bool,
     _charge: Charge,
@@ -83,6 +107,50 @@ impl Reader {
         chunk
     }
 
+    /// The messages of an entry of `chunk` as a run of simple entries. `first` is the entry's offset.
+    pub async fn unpack(&mut self, chunk: &Chunk, first: u64, entry: Entry<'_>) -> Result<Bytes, ReadError> {
+        let encoded = chunk.stored().slice_ref(entry.as_bytes());
+        if !entry.is_sub_batch() {
+            return Ok(encoded);
+        }
+        let kept = self.buffer.as_ref().and_then(|buffer| buffer.unpacked.as_ref());
+        if let Some(kept) = kept.filter(|kept| kept.first_offset == first) {
+            return Ok(kept.plain.clone());
+        }
+
+        let plain =
+            if entry.unpacked_len() <= INLINE_UNPACK { entry.unpack() } else { self.unpack_large(encoded).await };
+        let plain = Bytes::from(plain.map_err(|cause| {
+            let error = ReadError::Unreadable { first, next: first.saturating_add(entry.records().into()), cause };
+            self.log_failure(&error);
+            error
+        })?);
+
+        if let Some(buffer) = &mut self.buffer {
+            let budget = &self.streams.budget;
+            buffer.unpacked = None;
+            buffer.admitted &= !budget.is_spent() || plain.len() as u64 <= SMALL_READ;
+            let charge = budget.charge(entry.unpacked_len());
+            buffer.unpacked = Some(Unpacked { first_offset: first, plain: plain.clone(), _charge: charge });
+        }
+        Ok(plain)
+    }
+
+    async fn unpack_large(&self, encoded: Bytes) -> Result<Vec<u8>, UnpackError> {
+        // The thread holds the permit, because it goes on even if the consumer ends.
+        let permit = Arc::clone(&self.streams.unpacks).acquire_owned().await;
+        let unpacking = warren_env::blocking::spawn(move || {
+            let _permit = permit;
+            Entry::read(&mut &encoded[..]).map(Entry::unpack)
+        });
+        unpacking.await.ok().flatten().unwrap_or(Err(UnpackError::Corrupt("compressed")))
+    }
+
+    fn log_failure(&self, error: &ReadError) {
+        let stream = self.streams.metadata.queue_of_group(self.group).map(|queue| queue.name.to_string());
+        tracing::error!(stream, group = %self.group, %error, "stream reader failed");
+    }
+
     /// Waits until the buffer has chunks, or the reader has skipped a discarded segment.
     pub async fn fill(&mut self) -> Result<(), ReadError> {
         if self.buffer.is_none() {
@@ -91,6 +159,7 @@ impl Reader {
             let admitted = !budget.is_spent() || buffer_bytes as u64 <= SMALL_READ;
             self.buffer = (!chunks.is_empty()).then(|| Buffer {
                 chunks: chunks.into(),
+                unpacked: None,
                 admitted,
                 _charge: budget.charge(buffer_bytes),
             });
@@ -111,8 +180,7 @@ impl Reader {
             match streams.read_any(self.group, self.cursor, max_bytes).await {
                 Ok(read) => return Ok(read),
                 Err(Miss::Lost) => {
-                    let stream = streams.metadata.queue_of_group(self.group).map(|queue| queue.name.to_string());
-                    tracing::error!(stream, group = %self.group, error = %ReadError::Lost(offset), "stream reader failed");
+                    self.log_failure(&ReadError::Lost(offset));
                     return Err(ReadError::Lost(offset));
                 }
                 Err(Miss::Unreachable | Miss::Pending) => tokio::time::sleep(RETRY_AFTER).await,

@@ -19,6 +19,7 @@ use warren_stream_store::{Chunks, Store};
 
 use super::Clients;
 use super::loss::Miss;
+use super::reader::CONCURRENT_UNPACKS;
 
 /// The most concurrent disk reads. Each reads about 1 MiB and occupies a thread.
 const MAX_READS: usize = 16;
@@ -70,6 +71,8 @@ pub struct Streams {
     pub(super) repairs: Semaphore,
     pub(super) long_polls: Semaphore,
     pub(super) fetches: Semaphore,
+    /// Limits the large sub-batches that are unpacked at a time.
+    pub(super) unpacks: Arc<Semaphore>,
     /// Counts the readers' buffers.
     pub(super) budget: Meter,
     pub(super) readers: Mutex<FxHashMap<GroupId, u64>>,
@@ -103,6 +106,7 @@ impl Streams {
             repairs: Semaphore::new(MAX_REPAIRS),
             long_polls: Semaphore::new(MAX_LONG_POLLS),
             fetches: Semaphore::new(MAX_FETCHES),
+            unpacks: Arc::new(Semaphore::new(CONCURRENT_UNPACKS)),
             budget,
             readers: Mutex::default(),
             copied_bytes: AtomicU64::new(0),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::message::Record;
-use warren_proto::stream::OffsetSpec;
+use warren_proto::stream::{OffsetSpec, plain_messages};
 
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::protocol::{Body, Delivery, Room};
@@ -24,12 +24,20 @@ pub async fn peek(streams: &Arc<Streams>, stream: &QueueTarget, skip: usize, cou
     while reader.offset() < wanted.end {
         tokio::time::timeout(QUEUE_TIMEOUT, reader.fill()).await.ok()?.ok()?;
         let Some(chunk) = reader.pop() else { continue };
-        for (offset, record) in chunk.messages().filter(|(offset, _)| wanted.contains(offset)) {
-            if !room.take(record.len() as u32) {
-                return Some(messages);
+        for (first, entry) in chunk.entries() {
+            let offsets = first..first.saturating_add(entry.records().into());
+            if offsets.end <= wanted.start || wanted.end <= offsets.start {
+                continue;
             }
-            let body = Body::Here(Record::parse(record).container(&stream.name, offset, &mut BytesMut::new()));
-            messages.push(Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body });
+
+            let plain = reader.unpack(&chunk, first, entry).await.ok()?;
+            for (offset, record) in offsets.zip(plain_messages(&plain)).filter(|(offset, _)| wanted.contains(offset)) {
+                if !room.take(record.len() as u32) {
+                    return Some(messages);
+                }
+                let body = Body::Here(Record::parse(record).container(&stream.name, offset, &mut BytesMut::new()));
+                messages.push(Delivery { msg_id: 0, acquired_count: 0, delivery_count: 0, body });
+            }
         }
     }
     Some(messages)

@@ -13,6 +13,7 @@ use warren_cluster::metadata::now_ms;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{Reference, SessionRef};
 use warren_proto::message::Record;
+use warren_proto::stream::plain_messages;
 
 use super::flow::credit::CreditGrant;
 use crate::queue_rpc::protocol::{Body, DELIVERY_BYTES, Delivery, NO_TERM, QueueEvent, ToSession};
@@ -21,6 +22,8 @@ use crate::stream::{ReadError, ReadOptions, Reader};
 
 /// Messages examined before other tasks get a turn.
 const SCAN_BUDGET: usize = 1024;
+/// Unpacking this many bytes of a sub-batch counts as examining one message.
+const UNPACKED_BYTES_PER_MESSAGE: usize = 1024;
 /// The size in bytes at which a batch ends, provided that it already has enough messages to use up the consumer's
 /// prefetch or credit.
 const SMALL_BATCH: usize = 16 << 10;
@@ -124,11 +127,11 @@ impl Feeder {
             _ = &mut serving => return,
         };
 
-        // If a chunk is lost, deliver all messages that precede it before reporting the failure.
-        if let Some(lost @ ReadError::Lost(_)) = error
+        // If messages cannot be read, deliver all that precede them before reporting the failure.
+        if let Some(error @ (ReadError::Lost(_) | ReadError::Unreadable { .. })) = error
             && serving.await.is_some()
         {
-            let reason = format!("stream '{}' in vhost '{}': {lost}", self.target.name, self.target.vhost);
+            let reason = format!("stream '{}' in vhost '{}': {error}", self.target.name, self.target.vhost);
             self.report(Report::Failed(reason)).await;
         }
     }
@@ -148,26 +151,51 @@ impl Feeder {
             }
 
             let window = self.demand.borrow().grant.map_or(prefetch, |(_, grant)| grant.credit.into());
-            let batch = self.batch(&mut reader, next_offset, window as usize);
+            let (batch, error) = self.batch(&mut reader, next_offset, window as usize).await;
             next_offset = batch.next_offset;
             slot.send(batch);
+            if error.is_some() {
+                return error;
+            }
         }
     }
 
-    /// Converts buffered messages from an offset on, for a consumer that takes `window` of them at once.
-    fn batch(&self, reader: &mut Reader, start: u64, window: usize) -> Batch {
+    /// Converts buffered messages from an offset on, for a consumer that takes `window` of them at once. The batch ends
+    /// before a sub-batch that cannot be read, and the error comes with it.
+    async fn batch(&self, reader: &mut Reader, start: u64, window: usize) -> (Batch, Option<ReadError>) {
         let mut arena = BytesMut::new();
         let mut messages = VecDeque::new();
         let mut bytes = 0;
         let mut examined = 0;
         let now = now_ms();
 
-        while let Some(chunk) = reader.front() {
-            if self.options.chunks.matches(chunk.bloom()) {
-                for (offset, record) in chunk.messages().skip_while(|(offset, _)| *offset < start) {
+        while let Some(chunk) = reader.front().cloned() {
+            if !self.options.chunks.matches(chunk.bloom()) {
+                reader.pop();
+                continue;
+            }
+
+            for (first, entry) in chunk.entries() {
+                let offsets = first..first.saturating_add(entry.records().into());
+                if offsets.end <= start {
+                    continue;
+                }
+
+                let unpacked;
+                let plain = if entry.is_sub_batch() {
+                    unpacked = match reader.unpack(&chunk, first, entry).await {
+                        Ok(unpacked) => unpacked,
+                        Err(error) => return (Batch { messages, next_offset: first.max(start) }, Some(error)),
+                    };
+                    &unpacked[..]
+                } else {
+                    entry.as_bytes()
+                };
+
+                for (offset, record) in offsets.zip(plain_messages(plain)).skip_while(|(offset, _)| *offset < start) {
                     let limit = if messages.len() < window { DELIVERY_BYTES } else { SMALL_BATCH };
-                    if bytes >= limit || examined == SCAN_BUDGET {
-                        return Batch { messages, next_offset: offset };
+                    if bytes >= limit || examined >= SCAN_BUDGET {
+                        return (Batch { messages, next_offset: offset }, None);
                     }
                     examined += 1;
                     if let Some(container) = self.select(offset, record, now, &mut arena) {
@@ -175,10 +203,15 @@ impl Feeder {
                         messages.push_back(container);
                     }
                 }
+
+                // Count the unpacking only now, so that a batch that begins with a large sub-batch makes progress.
+                if entry.is_sub_batch() {
+                    examined += plain.len() / UNPACKED_BYTES_PER_MESSAGE;
+                }
             }
             reader.pop();
         }
-        Batch { messages, next_offset: reader.offset() }
+        (Batch { messages, next_offset: reader.offset() }, None)
     }
 
     /// The container of a message, if it passes the consumer's filters.
