@@ -61,7 +61,8 @@ impl Stream {
             }
         }
         if let Some(highest) = highest.filter(|_| !reference.is_empty()) {
-            self.sequences.set(reference, highest, round.timestamp_ms);
+            let forgotten = self.sequences.set(reference, highest, round.timestamp_ms);
+            round.replies.extend(forgotten.map(Effect::SequenceForgotten));
         }
     }
 

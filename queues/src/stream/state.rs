@@ -86,6 +86,10 @@ pub enum Effect {
         /// Its tag.
         tag: Bytes,
     },
+    /// The offset that was stored under this name is forgotten, to make room for a new name.
+    OffsetForgotten(String),
+    /// The sequence number of the publisher with this name is forgotten, to make room for a new name.
+    SequenceForgotten(String),
 }
 
 /// A stream without its messages.
@@ -155,7 +159,10 @@ impl Stream {
             Operation::DiscardSegment(first) => {
                 round.writes.extend(self.segments.discard(*first).then_some(Effect::Discard(*first)))
             }
-            Operation::StoreOffset(offset) => self.offsets.set(&offset.reference, offset.value, round.timestamp_ms),
+            Operation::StoreOffset(offset) => {
+                let forgotten = self.offsets.set(&offset.reference, offset.value, round.timestamp_ms);
+                effects.extend(forgotten.map(Effect::OffsetForgotten));
+            }
             Operation::Subscribe(consumer) => self.consumers.add(session, consumer, effects),
             Operation::Unsubscribe(tag) => self.consumers.remove(|of, c| of == session && c.tag == *tag, effects),
             Operation::StepDown(tag) => self.consumers.step_down(session, tag, effects),

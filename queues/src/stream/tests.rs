@@ -172,6 +172,29 @@ fn a_full_table_forgets_the_least_recently_updated_reference() {
 }
 
 #[test]
+fn a_stream_reports_the_names_that_it_forgets() {
+    let mut stream = Stream::default();
+    for n in 0..MAX_REFERENCES as u64 {
+        assert_eq!(stream.offsets.set(&format!("reader {n}"), 0, n), None);
+        assert_eq!(stream.sequences.set(&format!("writer {n}"), 0, n), None);
+    }
+
+    let offset = warren_proto::peer::StreamTracked { reference: "new".into(), value: 1, updated_ms: 0 };
+    let store = StreamCommand { operation: Some(Operation::StoreOffset(offset)), ..Default::default() };
+    let publish = |out: &mut BytesMut| {
+        begin_append(session(1), 1, out);
+        encode_publish(&frame_head("new", false), &vec![0; 12].into(), &mut Default::default(), out);
+    };
+    let mut batch = BatchBuilder::new(MachineVersion(1));
+    batch.push(MachineVersion(1), |out| encode_control(&store, out)).unwrap();
+    batch.push(MachineVersion(1), publish).unwrap();
+
+    let effects = stream.apply(&Batch::parse(batch.finish(1 << 20)).unwrap(), 1);
+    assert!(effects.iter().any(|effect| matches!(effect, Effect::OffsetForgotten(name) if name == "reader 0")));
+    assert!(effects.iter().any(|effect| matches!(effect, Effect::SequenceForgotten(name) if name == "writer 0")));
+}
+
+#[test]
 fn a_discarded_segment_keeps_its_offsets_and_takes_no_more_chunks() {
     let stream = &mut Stream::new(StreamConfig { segment_bytes: 100, ..Default::default() });
     for seq in 1..=3 {

@@ -17,7 +17,9 @@ pub(super) struct Tracking {
 impl Tracking {
     pub fn from_rows(rows: &[StreamTracked]) -> Self {
         let mut tracking = Self::default();
-        rows.iter().for_each(|row| tracking.set(&row.reference, row.value, row.updated_ms));
+        for row in rows {
+            tracking.set(&row.reference, row.value, row.updated_ms);
+        }
         tracking
     }
 
@@ -32,14 +34,18 @@ impl Tracking {
         self.values.get(reference).map(|(value, _)| *value)
     }
 
-    pub fn set(&mut self, reference: &str, value: u64, now_ms: u64) {
+    /// Returns the reference that was forgotten to make room, if any.
+    pub fn set(&mut self, reference: &str, value: u64, now_ms: u64) -> Option<String> {
+        let mut forgotten = None;
         if let Some((_, before)) = self.values.insert(reference.to_owned(), (value, now_ms)) {
             self.by_age.remove(&(before, reference.to_owned()));
         } else if self.values.len() > MAX_REFERENCES
             && let Some((_, oldest)) = self.by_age.pop_first()
         {
             self.values.remove(&oldest);
+            forgotten = Some(oldest);
         }
         self.by_age.insert((now_ms, reference.to_owned()));
+        forgotten
     }
 }
