@@ -67,9 +67,11 @@ fn millis(value: ValueRef<'_>) -> Option<u64> {
     number(value).filter(|ms| *ms >= 0.0).map(|ms| (ms.ceil() as u64).min(1 << 48))
 }
 
-/// The delay that a value of [`DELAY`] stands for: 1 to 2^32 - 1 ms.
+/// The delay in ms that a value of [`DELAY`] stands for. `None` unless it is a number of at least 1.
+///
+/// Only a leader reads the header, and it logs the due time. Replicas therefore agree whatever their releases accept.
 pub fn exchange_delay_ms(value: ValueRef<'_>) -> Option<u64> {
-    number(value).filter(|ms| (1.0..=f64::from(u32::MAX)).contains(ms)).map(|ms| ms.ceil() as u64)
+    number(value).filter(|ms| *ms >= 1.0).and(millis(value))
 }
 
 /// A header's value. Field tables have no UUIDs.
@@ -319,10 +321,18 @@ mod tests {
         {
             assert_eq!(delay(value), Some(5));
         }
-        for value in [0.into(), (-5).into(), (1 << 32).into(), "soon".into(), "NaN".into(), true.into()] {
+        for value in [0.into(), (-5).into(), "soon".into(), "NaN".into(), true.into()] {
             assert_eq!(delay(value), None);
         }
         assert_eq!(with(DELAY, "5").with_delay_served().header(DELAY), Some(ValueRef::I64(-5)));
+    }
+
+    #[test]
+    fn a_delay_beyond_32_bits_is_honoured() {
+        const SIXTY_DAYS: i64 = 60 * 24 * 3_600_000;
+        let delay = |ms: i64| Directives::of(with(DELAY, ms).head()).unwrap().exchange_delay_ms();
+        assert_eq!([SIXTY_DAYS, i64::MAX].map(delay), [Some(SIXTY_DAYS as u64), Some(1 << 48)]);
+        assert_eq!(with(DELAY, SIXTY_DAYS).with_delay_served().header(DELAY), Some(ValueRef::I64(-SIXTY_DAYS)));
     }
 
     #[test]

@@ -57,13 +57,23 @@ def test_an_exchange_routes_when_due_and_negates_the_header(case: Case) -> None:
     for section in [{"annotations": {symbol("x-delay"): 1.5}}, {"properties": {"x-delay": 2}}]:
         sender.send(Message(b"m", inferred=True, **section))
         equal(take(case)[1].headers, {"x-delay": -2})
-    for invalid in [0, -5, 2**32, "soon", True]:
+    for invalid in [0, -5, "soon", True]:
         send(case, "m", exchange="later", delay=invalid)
         equal(case.channel.basic_get("q", auto_ack=True)[1].headers, {"x-delay": invalid})
     properties = pika.BasicProperties(headers={"x-delay": 1, "BCC": ["q"]}, priority=3, expiration="600000")
     case.channel.basic_publish("later", "other", "m", properties)
     got = take(case)[1]
     equal((got.headers, got.priority, got.expiration), ({"x-delay": -1}, 3, "600000"))
+
+
+def test_an_exchange_holds_a_message_for_sixty_days(case: Case) -> None:
+    case.queue()
+    delayed_exchange(case, "q")
+    send(case, "reminder", exchange="later", delay=60 * 24 * HOUR)
+    send(case, "soon", exchange="later", delay=1)
+    equal(bodies(case, 1), ["soon"])
+    becomes(lambda: http(case, "exchanges/{}/later").get("messages_delayed"), 1)
+    assert is_withheld(case)
 
 
 def test_waiting_messages_are_counted_peeked_at_and_purged(case: Case) -> None:
