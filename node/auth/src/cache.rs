@@ -14,7 +14,8 @@ const ENTRY_OVERHEAD: usize = 128;
 const NODE_CACHE_BYTES: usize = 16 << 20;
 /// The size of a connection's cache of granted permissions, which saves asking the backend for every message.
 pub const SESSION_CACHE_BYTES: usize = 32 << 10;
-const SESSION_CACHE_TTL: Duration = Duration::from_secs(60);
+/// How long a login remembers a permission that a server has granted.
+pub const SESSION_CACHE_TTL: Duration = Duration::from_secs(60);
 
 pub fn key(kind: &str, request: &str) -> Key {
     Sha256::new().chain_update(kind).chain_update([0]).chain_update(request).finalize().into()

@@ -58,4 +58,15 @@ impl Inquiry {
             Request::Ldap(check) => check.ask().await,
         }
     }
+
+    /// [`answer`](Self::answer) for a permission that is in use, and that stands through an outage. A directory that
+    /// rejects the login's password has refused it.
+    #[warren_env::boxed]
+    pub async fn renew(self) -> Option<bool> {
+        let _pause = Pause::begin();
+        match self.0 {
+            Request::Http(check) => check.ask().await,
+            Request::Ldap(check) => check.renew().await,
+        }
+    }
 }

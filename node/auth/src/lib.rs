@@ -3,7 +3,7 @@
 //! [`ChainSettings`] reads the configuration and builds a [`Chain`], which tries its backends in order. The resulting
 //! [`Login`] names the [`Authority`] that decides each later [`Question`]: the internal database, which belongs to the
 //! broker, a [`Token`], an HTTP server or an LDAP directory. If the HTTP or LDAP backend has not cached an answer, it
-//! returns an open [`Decision`], which the caller awaits. A backend that cannot be reached denies.
+//! returns an open [`Decision`], which the caller awaits. A backend that cannot be reached grants nothing new.
 //!
 //! [`Passwords`] hashes and verifies the passwords of the internal database.
 
@@ -27,6 +27,7 @@ mod tls;
 mod turns;
 mod value;
 
+pub use cache::SESSION_CACHE_TTL;
 pub use chain::{Authority, Chain, Login, TagLookup, UserDatabase};
 pub use deadline::{HandshakeTimeout, handshake_until, unless_departed};
 pub use decision::{Decision, Inquiry, InquiryId};

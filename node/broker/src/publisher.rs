@@ -44,15 +44,8 @@ impl Publisher {
     /// A publisher for an authenticated user.
     pub fn new(broker: Arc<Broker>, user: Arc<Principal>, vhost: Arc<str>) -> Self {
         let stamps = broker.config.interceptors.incoming(broker.name());
-        Publisher {
-            broker,
-            user,
-            vhost,
-            writable: SmallVec::new(),
-            generation: 0,
-            stamps,
-            inquiries: Inquiries::default(),
-        }
+        let inquiries = Inquiries::new(&user);
+        Publisher { broker, user, vhost, writable: SmallVec::new(), generation: 0, stamps, inquiries }
     }
 
     /// Routes a message by its routing keys and headers.
@@ -133,7 +126,8 @@ impl Publisher {
             if record.kind == ExchangeKind::Topic {
                 let mut refused = None;
                 for key in keys {
-                    match self.inquiries.decide(self.user.may_use_topic(vhost, record, Permission::Write, key)) {
+                    let decision = self.user.may_use_topic(vhost, record, Permission::Write, key);
+                    match self.inquiries.decide(decision, exchange, Some(key)) {
                         Some(true) => {}
                         // Check the remaining keys too, so that one wait for the backend gets the answers for all keys.
                         None => refused = Some(key),
@@ -177,7 +171,7 @@ impl Publisher {
         route.repeatable && route.generation == self.broker.metadata().projections().generation() + self.user.revision()
     }
 
-    /// Whether [`may_reuse`](Self::may_reuse) notices every change of the user's rights.
+    /// Whether [`may_reuse`](Self::may_reuse) notices every change of the user's rights at once.
     #[inline]
     pub fn notices_revocations(&self) -> bool {
         !self.user.has_remote_authority()
@@ -214,7 +208,7 @@ impl Publisher {
 
         let resource = Resource::Exchange(exchange);
         let decision = self.user.may_use(self.broker.metadata(), &self.vhost, Permission::Write, resource);
-        if self.inquiries.decide(decision) != Some(true) {
+        if self.inquiries.decide(decision, exchange, None) != Some(true) {
             return Err(resource_refused(&self.user, &self.vhost, Permission::Write, resource));
         }
         if self.writable.len() == CACHED_EXCHANGES {

@@ -111,6 +111,12 @@ impl Check {
         asking.await.ok().flatten()
     }
 
+    /// As [`ask`](Self::ask), but a rejected password is a refusal: a deleted or locked account shows in no other way.
+    pub async fn renew(self) -> Option<bool> {
+        let session = Arc::clone(&self.session);
+        self.ask().await.or_else(|| session.rejected.get().map(|_| false))
+    }
+
     async fn evaluate(&self) -> Result<bool, AuthError> {
         let LdapSession { backend, dn, reader, rejected, .. } = &*self.session;
         if let Some(error) = rejected.get() {

@@ -2,18 +2,43 @@
 //!
 //! Each run of that code is an *attempt*. Its checks record the questions that a server still has to answer. The caller
 //! waits for the answers, and then makes another attempt.
+//!
+//! A permission that the publisher already uses stands while the server does not answer.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
 
 use tokio::task::JoinSet;
 use warren_auth::{Decision, Inquiry, InquiryId};
+use warren_env::time::Instant;
 
-type Answers = HashMap<InquiryId, bool>;
+use super::{Principal, review};
 
-/// The permission questions of one operation. Nothing is allocated if the node decides the user's rights itself.
+/// The permissions in use that outlast an outage. It exceeds the routes that a frontend caches for one publisher.
+const MAX_IN_USE: usize = 32;
+
+/// `None` for a question that the server has not answered.
+type Answers = HashMap<InquiryId, Option<bool>>;
+
+/// The permission questions of a publisher. Nothing is allocated if the node decides the user's rights itself.
+pub(crate) struct Inquiries(Option<Box<Remote>>);
+
 #[derive(Default)]
-pub(crate) struct Inquiries(Option<Box<State>>);
+struct Remote {
+    /// The questions and answers of the current operation, if it has any.
+    operation: Option<Box<State>>,
+    /// The permissions that were granted, least recently checked first.
+    in_use: VecDeque<Grant>,
+    /// Until when the permissions in use stand without a question, because the server did not answer. A silent server
+    /// would otherwise hold up every message.
+    outage_until: Option<Instant>,
+}
+
+/// The permission to write to an exchange, or to use a routing key on it.
+struct Grant {
+    exchange: Box<str>,
+    key: Option<Box<[u8]>>,
+}
 
 #[derive(Default)]
 struct State {
@@ -28,40 +53,24 @@ struct State {
 }
 
 impl Inquiries {
-    /// Whether the action is allowed. Returns `None` and records the question if a server has yet to answer it.
-    #[inline]
-    pub fn decide(&mut self, decision: Decision) -> Option<bool> {
-        match decision {
-            Decision::Known(true) => Some(true),
-            decision => self.decide_slowly(decision),
-        }
+    pub fn new(user: &Principal) -> Self {
+        Inquiries(user.has_remote_authority().then(Box::default))
     }
 
-    #[cold]
-    fn decide_slowly(&mut self, decision: Decision) -> Option<bool> {
-        let allowed = match decision {
-            Decision::Known(allowed) => allowed,
-            Decision::Open(inquiry) => {
-                let state = self.0.get_or_insert_default();
-                let Some(&allowed) = state.answers.get(&inquiry.id()) else {
-                    state.open.push(inquiry);
-                    return None;
-                };
-                allowed
-            }
-        };
-
-        // One refusal ends the operation, even if other questions are still open.
-        if !allowed {
-            self.0 = None;
+    /// Whether the user may write to `exchange`, or use `key` on it. Returns `None` and records the question if a
+    /// server has yet to answer it.
+    #[inline]
+    pub fn decide(&mut self, decision: Decision, exchange: &str, key: Option<&[u8]>) -> Option<bool> {
+        match &mut self.0 {
+            None => Some(matches!(decision, Decision::Known(true))),
+            Some(remote) => remote.decide(decision, exchange, key),
         }
-        Some(allowed)
     }
 
     /// Begins an attempt, and forgets the open questions of the previous one.
     #[inline]
     pub fn begin(&mut self) {
-        if let Some(state) = &mut self.0 {
+        if let Some(state) = self.operation() {
             state.open.clear();
         }
     }
@@ -69,18 +78,21 @@ impl Inquiries {
     /// Ends an attempt. If no question is open, the operation is over and its answers are dropped.
     #[inline]
     pub fn end(&mut self) {
-        self.0.take_if(|state| state.open.is_empty());
+        if let Some(remote) = &mut self.0 {
+            remote.operation.take_if(|state| state.open.is_empty());
+        }
     }
 
     /// Whether the latest attempt left a question open that has not been answered since.
     #[inline]
     pub fn are_open(&self) -> bool {
-        self.0.as_ref().is_some_and(|state| !state.open.is_empty() || !state.asking.is_empty())
+        let state = self.0.as_ref().and_then(|remote| remote.operation.as_ref());
+        state.is_some_and(|state| !state.open.is_empty() || !state.asking.is_empty())
     }
 
     /// Waits for the answers. Cancel safe.
     pub async fn ask(&mut self) {
-        let Some(state) = &mut self.0 else { return };
+        let Some(state) = self.operation() else { return };
         if state.asking.is_empty() {
             state.asking.spawn(ask_in_order(std::mem::take(&mut state.open)));
         }
@@ -89,14 +101,60 @@ impl Inquiries {
         }
         state.open.clear();
     }
+
+    #[inline]
+    fn operation(&mut self) -> Option<&mut State> {
+        self.0.as_mut()?.operation.as_deref_mut()
+    }
 }
 
-/// Asks one question at a time, so that a message with many keys takes only one turn, and stops at a refusal.
+impl Remote {
+    fn decide(&mut self, decision: Decision, exchange: &str, key: Option<&[u8]>) -> Option<bool> {
+        let used = self.in_use.iter().rposition(|grant| *grant.exchange == *exchange && grant.key.as_deref() == key);
+        let allowed = match decision {
+            Decision::Known(allowed) => allowed,
+            Decision::Open(inquiry) => self.answer(inquiry, used.is_some())?,
+        };
+
+        let grant = used.and_then(|at| self.in_use.remove(at));
+        if allowed {
+            if self.in_use.len() == MAX_IN_USE {
+                self.in_use.pop_front();
+            }
+            self.in_use
+                .push_back(grant.unwrap_or_else(|| Grant { exchange: exchange.into(), key: key.map(Box::from) }));
+        } else {
+            // One refusal ends the operation, even if other questions are still open.
+            self.operation = None;
+        }
+        Some(allowed)
+    }
+
+    /// The outcome of a question to the server. Returns `None` and records the question if it has yet to be asked.
+    fn answer(&mut self, inquiry: Inquiry, is_in_use: bool) -> Option<bool> {
+        let state = self.operation.get_or_insert_default();
+        match state.answers.get(&inquiry.id()) {
+            Some(&Some(allowed)) => Some(allowed),
+            Some(None) => {
+                self.outage_until = Some(Instant::now() + review::INTERVAL);
+                Some(is_in_use)
+            }
+            None if is_in_use && self.outage_until.is_some_and(|until| Instant::now() < until) => Some(true),
+            None => {
+                state.open.push(inquiry);
+                None
+            }
+        }
+    }
+}
+
+/// Asks one question at a time, so that a message with many keys takes only one turn, and stops at the first
+/// that is not granted.
 async fn ask_in_order(inquiries: Vec<Inquiry>) -> Answers {
     let mut answers = Answers::new();
     for inquiry in inquiries {
         if let Entry::Vacant(answer) = answers.entry(inquiry.id())
-            && !*answer.insert(inquiry.ask().await)
+            && *answer.insert(inquiry.renew().await) != Some(true)
         {
             break;
         }

@@ -8,7 +8,10 @@ mod lag;
 mod login;
 mod passwords;
 mod principal;
+mod review;
 mod subscriptions;
+#[cfg(test)]
+mod tests;
 mod verdicts;
 mod watch;
 

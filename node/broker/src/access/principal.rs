@@ -31,13 +31,22 @@ pub struct Principal {
     refreshes: AtomicU64,
     client: Client,
     verdicts: Verdicts,
-    /// The rights that were rechecked with a server since the token was replaced, and whether each is still allowed.
-    rechecks: Mutex<HashMap<InquiryId, bool>>,
+    /// The rights that were rechecked with a server since the token was replaced or the latest review began.
+    rechecks: Mutex<HashMap<InquiryId, Recheck>>,
     lag: Option<Arc<BackendLag>>,
     /// Set once it reads a queue to which its access depends on the queue's bindings.
     watches_bindings: AtomicBool,
     /// Whether its rights outlast its token.
     ignores_expiry: bool,
+}
+
+/// How far the recheck of a right has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Recheck {
+    Asking,
+    /// The server has granted the right again, or has not answered.
+    Stands,
+    Refused,
 }
 
 impl fmt::Debug for Principal {
@@ -174,7 +183,8 @@ impl Principal {
         self.watches_bindings.load(Ordering::Relaxed)
     }
 
-    /// A counter that grows when the token is replaced, and when a server then refuses a right that is in use.
+    /// A counter that grows when the token is replaced, when a review begins, and when a server refuses a right that is
+    /// in use.
     #[inline]
     pub fn revision(&self) -> u64 {
         self.refreshes.load(Ordering::Acquire)
@@ -186,24 +196,40 @@ impl Principal {
         self.refreshes.fetch_add(1, Ordering::Release);
     }
 
+    /// Has the holders of its rights check them again with the server.
+    pub(super) fn begin_review(&self) {
+        // Keep the questions that are still open, so that they do not pile up at a slow server.
+        self.rechecks.lock().retain(|_, recheck| *recheck == Recheck::Asking);
+        self.refreshes.fetch_add(1, Ordering::Release);
+    }
+
     /// Whether a right that is in use still stands. Its holder cannot wait, so the server is asked in the background.
-    /// A refusal raises the [revision](Self::revision), which makes the holder call again.
+    /// A refusal raises the [revision](Self::revision), which makes the holder call again. An outage changes nothing.
     pub(super) fn recheck(self: &Arc<Self>, decision: Decision) -> bool {
-        match decision {
-            Decision::Known(allowed) => allowed,
-            Decision::Open(inquiry) => *self.rechecks.lock().entry(inquiry.id()).or_insert_with(|| {
-                tokio::spawn(Arc::clone(self).revoke_if_refused(inquiry));
-                true
-            }),
-        }
+        let inquiry = match decision {
+            Decision::Known(allowed) => return allowed,
+            Decision::Open(inquiry) => inquiry,
+        };
+        let recheck = *self.rechecks.lock().entry(inquiry.id()).or_insert_with(|| {
+            tokio::spawn(Arc::clone(self).revoke_if_refused(inquiry));
+            Recheck::Asking
+        });
+        recheck != Recheck::Refused
     }
 
     async fn revoke_if_refused(self: Arc<Self>, inquiry: Inquiry) {
         let id = inquiry.id();
-        if !inquiry.ask().await {
-            self.rechecks.lock().insert(id, false);
+        let is_refused = inquiry.renew().await == Some(false);
+        self.rechecks.lock().insert(id, if is_refused { Recheck::Refused } else { Recheck::Stands });
+        if is_refused {
             self.refreshes.fetch_add(1, Ordering::Release);
         }
+    }
+
+    /// Whether the server has yet to answer a recheck.
+    #[cfg(test)]
+    pub(super) fn is_rechecking(&self) -> bool {
+        self.rechecks.lock().values().any(|recheck| *recheck == Recheck::Asking)
     }
 
     /// Whether its authority gives the user this tag now.

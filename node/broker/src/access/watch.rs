@@ -7,7 +7,8 @@ use warren_env::time::Instant;
 use warren_metastore::projections::{PermissionView, TopicPermissionView};
 use warren_queue_host::session::registry::CloseReason;
 
-use super::Principal;
+use super::review::Reviews;
+use super::{Principal, vhost_refused};
 use crate::node::Broker;
 
 /// Why a connection may not stay open.
@@ -16,7 +17,7 @@ pub enum Revoked {
     /// Its token has expired.
     #[error("credential expired")]
     Expired,
-    /// Its user or virtual host is deleted.
+    /// Its user or virtual host is deleted, or a server has withdrawn the user's access to the virtual host.
     #[error("the user or the virtual host is deleted")]
     Closed(CloseReason),
 }
@@ -28,20 +29,39 @@ pub struct Watch {
     revision: Option<u64>,
     permission: Option<Arc<PermissionView>>,
     topic_permissions: Vec<Arc<TopicPermissionView>>,
-    deadline: Option<Instant>,
+    /// When the token expires.
+    expiry: Option<Instant>,
+    reviews: Option<Reviews>,
 }
 
 impl Watch {
     /// Returns whether permissions may have changed since the last call. Costs two atomic loads while nothing has.
-    pub fn poll(&mut self, broker: &Broker, user: &Principal, vhost: &str) -> Result<bool, Revoked> {
-        let revision = user.revision();
-        let refreshed = self.revision.replace(revision) != Some(revision);
-        if refreshed {
-            self.deadline = user.time_left().map(|left| Instant::now() + left);
+    pub fn poll(&mut self, broker: &Broker, user: &Arc<Principal>, vhost: &str) -> Result<bool, Revoked> {
+        // A review forgets the server's refusals, so it waits until they have been reported.
+        if let Some(reviews) = &mut self.reviews
+            && self.revision == Some(user.revision())
+        {
+            reviews.begin_if_due(user);
         }
-        if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+
+        let revision = user.revision();
+        let refreshed = self.revision != Some(revision);
+        if refreshed {
+            self.expiry = user.time_left().map(|left| Instant::now() + left);
+        }
+        if self.expiry.is_some_and(|expiry| expiry <= Instant::now()) {
             return Err(Revoked::Expired);
         }
+        if refreshed {
+            if self.reviews.is_none() {
+                self.reviews = Reviews::of(user);
+            } else if !user.recheck(user.may_enter(broker.metadata(), vhost)) {
+                // A directory often decides only on virtual hosts, and allows every resource in them.
+                return Err(Revoked::Closed(CloseReason::Operator(vhost_refused(user, vhost).to_string())));
+            }
+            self.revision = Some(revision);
+        }
+
         let projections = broker.metadata().projections();
         if projections.generation() == self.generation {
             return Ok(refreshed);
@@ -70,8 +90,8 @@ impl Watch {
         Ok(refreshed || changed || user.watches_bindings())
     }
 
-    /// When the token expires, as of the last [`poll`](Self::poll).
+    /// When to [`poll`](Self::poll) at the latest, because the token expires or a review is due.
     pub fn deadline(&self) -> Option<Instant> {
-        self.deadline
+        self.expiry.into_iter().chain(self.reviews.as_ref().map(Reviews::due)).min()
     }
 }

@@ -58,7 +58,8 @@ impl Registration {
         self.access.poll(&self.broker, &caller.user, &caller.vhost)
     }
 
-    /// When the client's token expires, as of the last [`check_access`](Self::check_access).
+    /// When the client's token expires or its backend has to be asked again, as of the last
+    /// [`check_access`](Self::check_access).
     #[inline]
     pub fn access_expiry(&self) -> Option<Instant> {
         self.access.deadline()

@@ -26,6 +26,26 @@ pub struct TopicCheck {
 }
 
 impl Connection {
+    /// Whether [`end_forbidden_subscriptions`](Self::end_forbidden_subscriptions) has to run after a reported change.
+    pub(super) fn may_have_forbidden_subscriptions(&self) -> bool {
+        let user = &self.caller.user;
+        let is_review = self.publisher.has_backend() && user.revision() > 0;
+        if !is_review {
+            return !self.subscriptions.is_empty() || !self.shares().is_empty();
+        }
+
+        // The periodic review asks the backend in the background, so that its outage neither holds nor closes the
+        // connection. A refusal is reported as another change.
+        let settings = &self.mqtt.settings;
+        let access = self.mqtt.broker.access();
+        let own = self.subscriptions.iter().map(|(subscription, _)| subscription.binding_key());
+        let shared =
+            self.shares().iter().map(|share| Subscription::of_share(share, settings.translation).binding_key());
+        own.chain(shared).any(|key| {
+            access.recheck_subscription(user, &self.caller.vhost, &settings.exchange, key.as_bytes()).is_err()
+        })
+    }
+
     /// Ends the subscriptions that the user could not make now. The connection stays open for the others. A backend
     /// that does not answer closes the connection instead, so that its outage costs no subscription or message.
     pub(super) async fn end_forbidden_subscriptions(&mut self) -> Result<(), Fault> {

@@ -365,7 +365,7 @@ impl Connection {
                 }
                 self.last_delivery = None;
                 self.topic_check = None;
-                Ok(!self.subscriptions.is_empty() || !self.shares().is_empty())
+                Ok(self.may_have_forbidden_subscriptions())
             }
             Err(Revoked::Closed(reason)) => Err(forced(&self.mqtt.broker, reason)),
             Err(expired @ Revoked::Expired) => Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, expired)),
