@@ -79,6 +79,43 @@ def test_a_durable_subscription_collects_messages_until_it_is_deleted(case: Case
     becomes(case.queues, {})
 
 
+def test_a_durable_subscription_outlasts_its_consumer_unless_it_is_auto_delete(case: Case) -> None:
+    first = case.client()
+    first.subscribe("/topic/dur", "1", durable="true")
+    first.subscribe("/topic/dur", "2", durable="true", auto_delete="true")
+    first.close()
+    becomes(lambda: [queue["auto_delete"] for queue in case.queues().values()], [False])
+    second = case.client(1)
+    second.send("/topic/dur", "a", "b")
+    second.subscribe("/topic/dur", "1", durable="true")
+    equal(second.bodies(2), "ab")
+
+
+def test_a_transient_message_declares_an_ordinary_queue(case: Case) -> None:
+    for node, body in enumerate("ab"):
+        sender = case.client(node)
+        sender.send("/queue/q", body, persistent="false")
+        sender.close()
+    queue = case.queues()["q"]
+    equal((queue["durable"], queue["exclusive"], queue["auto_delete"]), (True, False, False))
+    reader = case.client()
+    reader.subscribe("/queue/q")
+    equal(reader.bodies(2), "ab")
+
+
+def test_queues_with_the_defaults_of_rabbitmq_stay_usable(case: Case) -> None:
+    subscription = "stomp-subscription-gEcUF2j2rfrNYilAmbA5tg"
+    channel, client = case.channel(), case.client()
+    channel.queue_declare(subscription, durable=True, auto_delete=True)
+    channel.basic_publish("", subscription, b"a")
+    client.subscribe("/topic/dur", "1", durable="true")
+    equal(client.bodies(1), "a")
+
+    channel.queue_declare("transient", auto_delete=True)
+    client.send("/queue/transient", "b", persistent="false", exclusive="false")
+    case.holds("transient", 1)
+
+
 def test_replies_reach_a_temporary_queue(case: Case) -> None:
     caller, server, channel = case.client(), case.client(), case.channel()
     caller.send("/queue/rpc", "1", "2", reply_to="/temp-queue/t")

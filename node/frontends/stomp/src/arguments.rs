@@ -70,9 +70,21 @@ pub fn temporary_queue() -> QueueSpec {
     }
 }
 
+/// How a queue gets the properties that its frame leaves out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Defaults {
+    /// `persistent` says nothing about a `/queue`, and a durable subscription to a topic outlasts its consumer.
+    Lasting,
+    /// Those of RabbitMQ and of Warren 0.9. `persistent:false` makes a `/queue` transient, and a subscription's queue
+    /// is auto-delete even if it is durable.
+    Legacy,
+}
+
 /// The queue that a frame declares for its destination.
-pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>) -> Result<QueueSpec, Fault> {
-    let durable = durable(headers).unwrap_or(matches!(destination, Destination::Queue(_)));
+pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>, defaults: Defaults) -> Result<QueueSpec, Fault> {
+    let is_queue = matches!(destination, Destination::Queue(_));
+    let asked = if is_queue && defaults == Defaults::Lasting { headers.flag("durable") } else { durable(headers) };
+    let durable = asked.unwrap_or(is_queue);
     let (queue_name, exclusive, auto_delete) = match destination {
         Destination::Queue(name) | Destination::ExistingQueue(name) => (name.to_string(), !durable, !durable),
         Destination::Topic(key) => {
@@ -81,7 +93,8 @@ pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>) -> Result<Que
             let is_private =
                 !durable && name(headers, "x-queue-name")?.is_none() && headers.flag("auto-delete") != Some(false);
             let is_implied = is_private && headers.flag("exclusive").is_none();
-            (if is_implied { topic_queue() } else { subscription_queue(key, headers)? }, is_private, true)
+            let is_lasting = durable && defaults == Defaults::Lasting && headers.flag("exclusive") != Some(true);
+            (if is_implied { topic_queue() } else { subscription_queue(key, headers)? }, is_private, !is_lasting)
         }
         Destination::Exchange { key, .. } => (subscription_queue(key, headers)?, true, true),
     };

@@ -135,6 +135,13 @@ impl Fault {
         matches!(self, Fault::Broker(BrokerError::PreconditionFailed(cause)) if matches!(**cause, Precondition::CommitRefused { .. }))
     }
 
+    /// Whether a declare has found its queue with another value of `durable` or `auto_delete`.
+    pub fn is_lifetime_conflict(&self) -> bool {
+        let Fault::Broker(BrokerError::PreconditionFailed(cause)) = self else { return false };
+        let Precondition::InequivalentProperty { argument, .. } = &**cause else { return false };
+        matches!(argument.as_str(), "durable" | "auto_delete")
+    }
+
     /// Whether only the frame is refused. The specification closes the connection after any ERROR; RabbitMQ does not
     /// after these.
     pub fn is_recoverable(&self) -> bool {

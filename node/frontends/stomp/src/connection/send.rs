@@ -1,6 +1,7 @@
 //! SEND: checks a message, declares what it needs, and publishes it.
 
 use bytes::Bytes;
+use warren_broker::feature_flags::Release;
 use warren_broker::operations::{QueueDeclared, QueueSpec};
 use warren_broker::{Attributes, PublishOptions, QueuedMessage, Route};
 use warren_connection::Demand;
@@ -9,7 +10,7 @@ use warren_proto::message::{Format, Message, parse_expiration};
 use warren_proto::stomp::{Destination, Frame, Headers, InvalidHeader, properties};
 
 use super::{Connection, Scratch};
-use crate::arguments;
+use crate::arguments::{self, Defaults};
 use crate::fault::{End, Fault};
 
 /// Memory that the heads of messages are built in at a time.
@@ -77,7 +78,7 @@ impl Connection {
         if let Destination::Queue(name) = &envelope.destination
             && !self.has_declared(name)
         {
-            Box::pin(self.declare(arguments::queue(&envelope.destination, headers)?)).await?;
+            Box::pin(self.declare_for(&envelope.destination, headers)).await?;
         }
         if let Some(reply_to) = envelope.properties.reply_to.as_mut().filter(|to| to.starts_with("/temp-queue/")) {
             *reply_to = Box::pin(self.temporary_queue(reply_to)).await?;
@@ -124,6 +125,27 @@ impl Connection {
     pub(super) fn has_declared(&self, name: &str) -> bool {
         let target = self.stomp.broker.metadata().queue_target(&self.caller.vhost, name);
         target.is_some_and(|target| self.declared.contains(&target.group))
+    }
+
+    /// The defaults for new queues. A node of 0.9 would refuse the same frame for a queue that has the lasting ones.
+    pub(super) fn defaults(&self) -> Defaults {
+        if self.stomp.broker.feature_flags().has(Release::V0_10) { Defaults::Lasting } else { Defaults::Legacy }
+    }
+
+    /// Declares the queue of a frame's destination. A queue that the same frame has created with the legacy defaults is
+    /// accepted as it is, so that its clients keep working after an upgrade or a migration.
+    pub(super) async fn declare_for(
+        &mut self,
+        destination: &Destination<'_>,
+        headers: &Headers<'_>,
+    ) -> Result<QueueDeclared, Fault> {
+        let defaults = self.defaults();
+        match self.declare(arguments::queue(destination, headers, defaults)?).await {
+            Err(fault) if defaults == Defaults::Lasting && fault.is_lifetime_conflict() => {
+                self.declare(arguments::queue(destination, headers, Defaults::Legacy)?).await
+            }
+            declared => declared,
+        }
     }
 
     /// Declares a queue. The declare is not interrupted if the client leaves: an exclusive queue would outlive its

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_broker::operations::{BindingSpec, QueueDeclared, QueueSpec};
+use warren_broker::operations::{BindingSpec, QueueDeclared};
 use warren_broker::{ConsumerSpec, SessionEvent};
 use warren_connection::unless_departed;
 use warren_env::time::Instant;
@@ -57,15 +57,14 @@ impl Connection {
             // Skip the declare of a known queue, unless it is auto-delete. After an UNSUBSCRIBE such a queue may be
             // about to be deleted, which only a declare detects.
             Destination::Queue(name)
-                if self.has_declared(name) && !arguments::queue(&destination, headers)?.auto_delete =>
+                if self.has_declared(name)
+                    && !arguments::queue(&destination, headers, self.defaults())?.auto_delete =>
             {
                 (name.to_string(), false)
             }
-            Destination::Queue(_) => {
-                (self.declare_to_read(arguments::queue(&destination, headers)?).await?.name, false)
-            }
+            Destination::Queue(_) => (self.declare_to_read(&destination, headers).await?.name, false),
             Destination::Topic(_) | Destination::Exchange { .. } => {
-                let declared = self.declare_to_read(arguments::queue(&destination, headers)?).await?;
+                let declared = self.declare_to_read(&destination, headers).await?;
                 (declared.name, declared.created)
             }
         };
@@ -93,8 +92,12 @@ impl Connection {
     }
 
     /// Declares a subscription's queue, unless the client leaves while a backend checks its permission.
-    async fn declare_to_read(&mut self, spec: QueueSpec) -> Result<QueueDeclared, Fault> {
-        unless_departed(self.socket.abandoned(), self.declare(spec)).await.ok_or(Fault::Left)?
+    async fn declare_to_read(
+        &mut self,
+        destination: &Destination<'_>,
+        headers: &Headers<'_>,
+    ) -> Result<QueueDeclared, Fault> {
+        unless_departed(self.socket.abandoned(), self.declare_for(destination, headers)).await.ok_or(Fault::Left)?
     }
 
     async fn bind(&mut self, destination: &Destination<'_>, queue: &str) -> Result<(), Fault> {

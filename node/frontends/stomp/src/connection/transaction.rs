@@ -110,7 +110,7 @@ impl Connection {
     fn buffer_send(&mut self, name: &str, frame: &Frame, headers: &Headers<'_>) -> Result<(), Fault> {
         // All recoverable faults are found now, so that none stops a commit halfway and leaves the connection open.
         if let destination @ Destination::Queue(_) = self.envelope(frame, headers)?.destination {
-            arguments::queue(&destination, headers)?;
+            arguments::queue(&destination, headers, self.defaults())?;
         }
         let limit = self.stomp.settings.max_transaction_messages;
         let transaction = self.grow_transaction(name, size_of::<Frame>() + frame.size())?;
