@@ -108,7 +108,17 @@ impl Worker {
     /// Reports that both ends are set up.
     pub fn started(&self, details: impl IntoIterator<Item = (String, String)>) {
         self.report.describe(details);
+        self.report_running();
+        self.log_start();
+    }
+
+    /// The half of [`started`](Self::started) that listings and events show.
+    pub fn report_running(&self) {
         self.enter(State::Running, None);
+    }
+
+    /// The other half, which must precede the first message: the log is what explains a duplicate after a reconnect.
+    pub fn log_start(&self) {
         tracing::info!(worker = %self.key, "forwarding started");
     }
 

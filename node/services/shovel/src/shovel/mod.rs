@@ -65,14 +65,15 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, pumps
     // interruption could still move the starting point.
     let starts_at_end = stream.starts_at_end();
     worker.report.describe(details(shovel, &from, &to));
+    worker.log_start();
     if !starts_at_end {
-        worker.started([]);
+        worker.report_running();
     }
     let watch = async {
         if starts_at_end {
             stream.fix_start().await;
             if worker.report.state() == State::Starting {
-                worker.started([]);
+                worker.report_running();
             }
         }
         stream.await_miss().await
