@@ -117,4 +117,5 @@ def test_no_confirmed_message_is_lost(home: Site, peer: Site) -> None:
         peer.use(peer.node)
         back = peer.take("backlog", application.confirmed)
         assert sorted(int(body) for _, _, body in back) == list(range(application.confirmed))
-        assert not home.api("GET", f"queues/{home.v}")
+        # The removed shovel deletes its own queue once it has found it empty.
+        until(lambda: not home.api("GET", f"queues/{home.v}"))
