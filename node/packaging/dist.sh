@@ -31,11 +31,12 @@ tarball() {
   tar -C "$work" --sort=name --owner=0 --group=0 --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
 }
 
-# The packages whose libraries the binary needs. dpkg-shlibdeps insists on a source tree.
+# The packages whose libraries the binary needs. dpkg-shlibdeps insists on a source tree. It looks among the system's
+# libraries first, since a GCC from elsewhere brings a libgcc that belongs to no package.
 libraries() (
   cd "$work"
   install -D /dev/null debian/control
-  dpkg-shlibdeps -O deb/usr/bin/warren* | sed 's/^shlibs:Depends=//'
+  dpkg-shlibdeps -l"/lib/$(dpkg-architecture -qDEB_HOST_MULTIARCH)" -O deb/usr/bin/warren* | sed 's/^shlibs:Depends=//'
 )
 
 # system_tree TREE UNIT_DIRECTORY: what both kinds of package hold

@@ -220,6 +220,21 @@ fn the_binary_needs_no_cpp_library_and_its_c_library_is_checked() {
 }
 
 #[test]
+fn the_binary_is_packed_with_its_dependencies() {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../node/packaging/dist.sh");
+    let output = tempfile::tempdir().unwrap();
+    let mut pack = Command::new(script);
+    pack.arg(warren_binary()).arg(output.path()).envs([("GLIBC", "99.0"), ("DPKG_DEB_COMPRESSOR_TYPE", "none")]);
+    expect(pack.output().unwrap(), 0, ".tar.gz");
+
+    if Command::new("dpkg-shlibdeps").arg("--version").output().is_ok() {
+        let mut depends = Command::new("sh");
+        depends.args(["-c", "dpkg-deb --field warren_*.deb Depends"]).current_dir(output.path());
+        expect(depends.output().unwrap(), 0, "libgcc-s1");
+    }
+}
+
+#[test]
 fn rabbitmqadmin_is_served_once_it_is_installed() {
     let mut cluster = Setup::new().http().lay_out(1);
     let programs = cluster.directory().to_owned();
