@@ -103,6 +103,14 @@ def test_a_transient_message_declares_an_ordinary_queue(case: Case) -> None:
     equal(reader.bodies(2), "ab")
 
 
+def test_a_frame_that_expects_a_temporary_queue_is_told_the_remedy(case: Case) -> None:
+    case.client().send("/queue/q", "a", persistent="false")
+    for headers, message in [({}, "resource_locked"), ({"exclusive": "false"}, "precondition_failed")]:
+        reader = case.raw()
+        reader.send("SUBSCRIBE", destination="/queue/q", id=1, durable="false", **headers)
+        assert b"give its first frame the header durable:false" in reader.fails(message).body
+
+
 def test_queues_with_the_defaults_of_rabbitmq_stay_usable(case: Case) -> None:
     subscription = "stomp-subscription-gEcUF2j2rfrNYilAmbA5tg"
     channel, client = case.channel(), case.client()

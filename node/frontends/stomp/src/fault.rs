@@ -57,6 +57,12 @@ pub enum Fault {
     IncompleteTransaction,
     #[error("{code} - {0}", code = reply_name(.0).to_uppercase())]
     Broker(#[from] BrokerError),
+    #[error(
+        "{code} - {0}. The queue is durable. To make a temporary one, give its first frame the header durable:false; \
+         persistent:false is not enough",
+        code = reply_name(.0).to_uppercase()
+    )]
+    DurableQueue(BrokerError),
     #[error("PRECONDITION_FAILED - {0}")]
     UnknownDelivery(#[from] UnknownTag),
     #[error("PRECONDITION_FAILED - {0}")]
@@ -117,7 +123,7 @@ impl Fault {
             Fault::NoSubscription { .. } => "Subscription not found",
             Fault::Cancelled { .. } => "Server cancelled subscription",
             Fault::UnknownTransaction { .. } | Fault::IncompleteTransaction => "Bad transaction",
-            Fault::Broker(error) => reply_name(error),
+            Fault::Broker(error) | Fault::DurableQueue(error) => reply_name(error),
             Fault::UnknownDelivery(_)
             | Fault::Unacceptable(_)
             | Fault::MessageTooLarge { .. }

@@ -220,8 +220,11 @@ impl Broker {
             let error = match self.import_definitions(&Actor::Operator, sieve.document(), options, count).await {
                 Err(error) if matches!(error.kind, ImportFailure::Rejected | ImportFailure::Refused(_)) => error,
                 Err(ref error @ ImportError { kind: ImportFailure::StepTooLarge { ref vhost }, .. }) => {
-                    let is_there = |object: &Object| object.as_policy().is_some_and(|(_, of, _)| of == vhost);
-                    if sieve.skip(|_, object| is_there(object).then(|| error.to_string())) {
+                    let reason = |_, object: &Object| {
+                        let (noun, _, name) = object.as_policy().filter(|(_, of, _)| of == vhost)?;
+                        Some(format!("{noun} '{name}': {error}"))
+                    };
+                    if sieve.skip(reason) {
                         continue;
                     }
                     error.clone()

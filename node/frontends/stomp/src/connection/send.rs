@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use warren_broker::feature_flags::Release;
 use warren_broker::operations::{QueueDeclared, QueueSpec};
-use warren_broker::{Attributes, PublishOptions, QueuedMessage, Route};
+use warren_broker::{Attributes, BrokerError, PublishOptions, QueuedMessage, Route};
 use warren_connection::Demand;
 use warren_proto::amqp091::{Properties, PropertiesRef};
 use warren_proto::message::{Format, Message, parse_expiration};
@@ -140,12 +140,26 @@ impl Connection {
         headers: &Headers<'_>,
     ) -> Result<QueueDeclared, Fault> {
         let defaults = self.defaults();
-        match self.declare(arguments::queue(destination, headers, defaults)?).await {
+        let declared = match self.declare(arguments::queue(destination, headers, defaults)?).await {
             Err(fault) if defaults == Defaults::Lasting && fault.is_lifetime_conflict() => {
                 self.declare(arguments::queue(destination, headers, Defaults::Legacy)?).await
             }
             declared => declared,
-        }
+        };
+
+        let has_met_durable = || {
+            let Destination::Queue(name) = destination else { return false };
+            let queue = self.stomp.broker.metadata().queue(&self.caller.vhost, name);
+            headers.flag("durable") == Some(false) && queue.is_some_and(|queue| queue.durable)
+        };
+        declared.map_err(|fault| match fault {
+            Fault::Broker(error @ (BrokerError::ResourceLocked(_) | BrokerError::PreconditionFailed(_)))
+                if defaults == Defaults::Lasting && has_met_durable() =>
+            {
+                Fault::DurableQueue(error)
+            }
+            fault => fault,
+        })
     }
 
     /// Declares a queue. The declare is not interrupted if the client leaves: an exclusive queue would outlive its

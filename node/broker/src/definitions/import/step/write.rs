@@ -18,6 +18,8 @@ use crate::operations::admin::{AdminError, arguments};
 /// What a command keeps free for its guard and its request id.
 const SPARE_OPS: usize = 16;
 const SPARE_BYTES: usize = 4096;
+/// The write of a policy is a condition with two branches.
+const OPS_OF_POLICY: usize = 3;
 
 fn joined<'a>(writes: impl IntoIterator<Item = &'a Write>) -> Write {
     Write::new(writes.into_iter().flat_map(|write| write.ops().iter().cloned()).collect())
@@ -53,11 +55,16 @@ fn indivisible(vhost: &str, staged: &[Staged], plans: &[arguments::Plan]) -> Res
     if fits(&writes) {
         return Ok(writes);
     }
+    let arguments = match writes.len() - staged.len() {
+        0 => String::new(),
+        count => format!(" and the arguments of {count} queues"),
+    };
     let why = format!(
-        "{} policies of existing queues and the arguments of {} of those queues are too many to change in one step: \
+        "{} policies of existing queues{arguments} must change in one step, which takes about {} policies or {} MiB: \
          divide them among several imports",
         staged.len(),
-        writes.len() - staged.len(),
+        MAX_OPS / OPS_OF_POLICY / 100 * 100,
+        MAX_COMMAND >> 20,
     );
     Err(Failure { why, kind: ImportFailure::StepTooLarge { vhost: vhost.to_owned() } })
 }

@@ -151,7 +151,7 @@ pub(super) fn check_state(queue: &Queue) -> Result<(), Refusal> {
         (queue.exclusive_owner.is_some(), "exclusive"),
         (queue.holds_for().is_some(), "the holding queue of an exchange"),
         (queue.is_sealed(), "about to be deleted"),
-        (queue.conversion() != Conversion::default(), "being converted"),
+        (queue.conversion() != Conversion::default(), "being converted, so try again once that has finished"),
     ];
     states.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, state)| Err(Refusal::State(state)))
 }
