@@ -54,6 +54,17 @@ pub async fn list(configuration: &Configuration, node: &RunningNode, previous: &
         }
     };
     changes.extend(of_keys(&configuration.in_force));
+    changes.extend(of_remote_permissions(&configuration.in_force).map(str::to_owned));
+
+    // The command fails where the plugin is off.
+    if node.ask("list_stomp_connections", Request::default()).await.is_ok_and(|reply| !reply.rows.is_empty()) {
+        changes.push(
+            "with warren_0.10.0, a STOMP topic subscription with `durable:true` keeps its queue when the client leaves, \
+             and `persistent:false` declares a durable queue; for temporary ones, send `auto-delete:true` or \
+             `durable:false`"
+                .to_owned(),
+        );
+    }
 
     if !settings.definitions.paths.is_empty() && previous.environment["definitions.skip_if_unchanged"] != true {
         changes.push(
@@ -135,6 +146,13 @@ fn of_keys(keys: &BTreeMap<String, Value>) -> Vec<String> {
     changes
 }
 
+fn of_remote_permissions(keys: &BTreeMap<String, Value>) -> Option<&'static str> {
+    ["auth_http.vhost_path", "auth_ldap.queries.vhost_access"].iter().any(|key| keys.contains_key(*key)).then_some(
+        "each open connection asks the HTTP or LDAP backend about its permissions again every 65 s; if that is too \
+         much for the server, add the backend `cache`",
+    )
+}
+
 fn of_legacy_store(nodes: usize) -> Option<&'static str> {
     match nodes {
         0 | 1 => None,
@@ -186,6 +204,15 @@ mod tests {
         let users: Vec<_> = (0..MAX_NAMED + 5).map(|number| user(&format!("device-{number}"), "guest")).collect();
         let named = barred("", &users, json!(["guest"]));
         assert!(named.len() == MAX_NAMED + 1 && named[MAX_NAMED].starts_with("5 more"), "{named:?}");
+    }
+
+    #[test]
+    fn repeated_checks_are_named_only_for_a_backend_that_decides_permissions() {
+        let warning = |lines: &str| of_remote_permissions(&load_text(lines, &[]).unwrap().in_force);
+        assert_eq!(warning(""), None);
+        let ldap = "auth_backends.1 = ldap\nauth_ldap.servers.1 = 127.0.0.1\n\
+                    auth_ldap.queries.vhost_access = {constant, true}";
+        assert!(warning(ldap).is_some_and(|warning| warning.contains("65 s")));
     }
 
     #[test]
