@@ -129,6 +129,13 @@ def changed_defaults_are_named(site: Site, _old: Path, new: Path) -> None:
     node = site.nodes[HOME]
     assert warnings(node, new) == []
 
+    with socket.create_connection(("127.0.0.1", node.stomp)) as client:
+        client.sendall(b"CONNECT\naccept-version:1.2\nhost:/\nlogin:guest\npasscode:guest\n\n\0")
+        wait_for("the STOMP client to be listed", lambda: warnings(node, new))
+        [warning] = warnings(node, new)
+        assert "auto-delete:true" in warning
+    wait_for("the STOMP client to be gone", lambda: not warnings(node, new))
+
     node.run("ctl", "add_user", "admin", "guest")
     [warning] = warnings(node, new)
     assert "loopback_users.admin = false" in warning
