@@ -67,14 +67,15 @@ fn millis(value: ValueRef<'_>) -> Option<u64> {
     number(value).filter(|ms| *ms >= 0.0).map(|ms| (ms.ceil() as u64).min(1 << 48))
 }
 
-/// About 31 years. A larger [`DELAY`] is a timestamp in the wrong place, whose message would be held for ever.
+/// The longest delay of an exchange, about 31 years. A larger value is probably a Unix time in ms, and would hold its
+/// message for decades.
 const MAX_EXCHANGE_DELAY_MS: f64 = 1e12;
 
-/// The delay in ms that a value of [`DELAY`] stands for. `None` unless it is a number from 1 to 10^12.
+/// Reads the header [`DELAY`] as a delay in ms. Returns `None` unless `value` is a number from 1 to 10^12.
 ///
 /// Only a leader reads the header, and it logs the due time. Replicas therefore agree whatever their releases accept.
 pub fn exchange_delay_ms(value: ValueRef<'_>) -> Option<u64> {
-    number(value).filter(|ms| (1.0..=MAX_EXCHANGE_DELAY_MS).contains(ms)).and(millis(value))
+    number(value).filter(|ms| (1.0..=MAX_EXCHANGE_DELAY_MS).contains(ms)).map(|ms| ms.ceil() as u64)
 }
 
 /// A header's value. Field tables have no UUIDs.
@@ -334,7 +335,7 @@ mod tests {
     fn a_delay_beyond_32_bits_is_honoured_unless_it_is_a_timestamp() {
         const SIXTY_DAYS: i64 = 60 * 24 * 3_600_000;
         let delay = |ms: i64| Directives::of(with(DELAY, ms).head()).unwrap().exchange_delay_ms();
-        assert_eq!([SIXTY_DAYS, 1_800_000_000_000].map(delay), [Some(SIXTY_DAYS as u64), None]);
+        assert_eq!([SIXTY_DAYS, 1_800_000_000_000, i64::MAX].map(delay), [Some(SIXTY_DAYS as u64), None, None]);
         assert_eq!(with(DELAY, SIXTY_DAYS).with_delay_served().header(DELAY), Some(ValueRef::I64(-SIXTY_DAYS)));
     }
 
