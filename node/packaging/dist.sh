@@ -31,8 +31,8 @@ tarball() {
   tar -C "$work" --sort=name --owner=0 --group=0 --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
 }
 
-# The packages whose libraries the binary needs. dpkg-shlibdeps insists on a source tree. It looks among the system's
-# libraries first, since a GCC from elsewhere brings a libgcc that belongs to no package.
+# The packages whose libraries the binary needs. dpkg-shlibdeps insists on a source tree. With -l, the system's
+# libraries come first, since a GCC from elsewhere brings a libgcc that belongs to no package.
 libraries() (
   cd "$work"
   install -D /dev/null debian/control

@@ -56,7 +56,7 @@ pub async fn list(configuration: &Configuration, node: &RunningNode, previous: &
     changes.extend(of_keys(&configuration.in_force));
     changes.extend(of_remote_permissions(&configuration.in_force).map(str::to_owned));
 
-    // The command fails where the plugin is off.
+    // Only connected clients show that STOMP is in use. A listing that fails gives no warning.
     if node.ask("list_stomp_connections", Request::default()).await.is_ok_and(|reply| !reply.rows.is_empty()) {
         changes.push(
             "with warren_0.10.0, a STOMP topic subscription with `durable:true` keeps its queue when the client leaves, \

@@ -117,5 +117,5 @@ def test_no_confirmed_message_is_lost(home: Site, peer: Site) -> None:
         peer.use(peer.node)
         back = peer.take("backlog", application.confirmed)
         assert sorted(int(body) for _, _, body in back) == list(range(application.confirmed))
-        # The removed shovel deletes its own queue once it has found it empty.
+        # A removed shovel's source queue is drained and deleted in the background.
         until(lambda: not home.api("GET", f"queues/{home.v}"))

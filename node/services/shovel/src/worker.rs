@@ -112,12 +112,12 @@ impl Worker {
         self.log_start();
     }
 
-    /// The half of [`started`](Self::started) that listings and events show.
+    /// Shows the worker as `running` in listings and events.
     pub fn report_running(&self) {
         self.enter(State::Running, None);
     }
 
-    /// The other half, which must precede the first message: the log is what explains a duplicate after a reconnect.
+    /// Call this before forwarding the first message, so that the log explains the duplicates that follow a reconnect.
     pub fn log_start(&self) {
         tracing::info!(worker = %self.key, "forwarding started");
     }

@@ -18,7 +18,7 @@ use crate::operations::admin::{AdminError, arguments};
 /// What a command keeps free for its guard and its request id.
 const SPARE_OPS: usize = 16;
 const SPARE_BYTES: usize = 4096;
-/// The write of a policy is a condition with two branches.
+/// The operations that storing one policy takes: a check of its virtual host, the put, and the abort if the check fails.
 const OPS_OF_POLICY: usize = 3;
 
 fn joined<'a>(writes: impl IntoIterator<Item = &'a Write>) -> Write {
