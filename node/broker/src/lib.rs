@@ -32,6 +32,7 @@ pub mod placement;
 pub mod plugins;
 pub mod publisher;
 mod queue_supervisor;
+pub mod queue_usage;
 pub mod quota;
 pub mod relocation;
 pub mod repair;

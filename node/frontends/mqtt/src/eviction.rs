@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use warren_broker::absent_sessions::AbsentSessions;
-use warren_broker::queue_rpc::protocol::QueueStats;
+use warren_broker::queue_usage::QueueUsage;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{MqttSession, Stored};
 use warren_proto::ids::GroupId;
@@ -32,12 +32,8 @@ const SPACE_DIVISOR: u64 = 4;
 /// They may take this fraction of a limit on queues.
 const QUEUES_DIVISOR: u64 = 2;
 
-// Estimates, from the sizes in `docs/reference/memory-use.md`. A session's record counts together with two bindings.
+/// An estimate for a session's record and two bindings, from the sizes in `docs/reference/memory-use.md`.
 const SESSION_MEMORY: u64 = 4_000;
-const QUEUE_MEMORY: u64 = 11_000;
-const MESSAGE_MEMORY: u64 = 50;
-/// The bytes on disk of a message besides its body.
-const MESSAGE_OVERHEAD: u64 = 150;
 
 /// A session that has been away for longer than the retention.
 struct Absent {
@@ -53,21 +49,6 @@ struct Excess {
     session: Absent,
     /// The resource or limit whose share it does not fit into.
     resource: &'static str,
-}
-
-/// What a queue takes on this node.
-#[derive(Clone, Copy)]
-struct Usage {
-    disk: u64,
-    memory: u64,
-}
-
-impl Usage {
-    fn of(stats: &QueueStats) -> Self {
-        let bodies = stats.ready_bytes + stats.unacknowledged_bytes;
-        let messages = stats.ready + stats.unacknowledged;
-        Usage { disk: bodies + messages * MESSAGE_OVERHEAD, memory: QUEUE_MEMORY + messages * MESSAGE_MEMORY }
-    }
 }
 
 /// Checks the shares of sessions that have been away for more than `retention` seconds, until the frontend is dropped.
@@ -133,15 +114,15 @@ impl Mqtt {
     /// The sessions that do not fit into one of the shares. Also reports how full each share is.
     async fn beyond_shares(&self, mut absent: Vec<Absent>) -> Vec<Excess> {
         let groups: BTreeSet<GroupId> = absent.iter().flat_map(|session| session.queues.iter().copied()).collect();
-        let usage = self.local_usage(&Vec::from_iter(groups)).await;
-        let sum = |session: &Absent, part: fn(&Usage) -> u64| -> u64 {
+        let usage = self.broker.queue_usage(&Vec::from_iter(groups)).await;
+        let sum = |session: &Absent, part: fn(&QueueUsage) -> u64| -> u64 {
             session.queues.iter().filter_map(|group| usage.get(group)).map(part).sum()
         };
 
         // Each session is charged for whole bodies, although the queues of a broadcast share them. So the stores' size
         // bounds what the sessions take together.
         let theirs: u64 = usage.values().map(|queue| queue.disk).sum();
-        let stored = if theirs > 0 { self.stored_bytes().await } else { 0 };
+        let stored = if theirs > 0 { self.broker.stored_queue_bytes().await } else { 0 };
 
         let mut excess = Vec::new();
         let mut percentages = BTreeMap::new();
@@ -181,25 +162,6 @@ impl Mqtt {
         }
         self.broker.service::<AbsentSessions>().measured(percentages);
         excess
-    }
-
-    /// The disk space of all classic and quorum queues on this node.
-    async fn stored_bytes(&self) -> u64 {
-        let [_metadata, queues] = self.broker.store_stats().await;
-        queues.disk_bytes + self.broker.classic().store_stats().disk_bytes
-    }
-
-    /// The usage of those queues that this node has, or has a replica of.
-    async fn local_usage(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Usage> {
-        let mut usage = BTreeMap::new();
-        // Ask in chunks, so that other work on this thread and on the queues' shards goes on in between.
-        for chunk in groups.chunks(256) {
-            usage.extend(self.broker.queues().inspect(chunk, |machine| Usage::of(&machine.stats())).await);
-            let classic = self.broker.classic().stats(Some(chunk));
-            usage.extend(classic.iter().map(|(group, stats)| (*group, Usage::of(stats))));
-            tokio::task::yield_now().await;
-        }
-        usage
     }
 
     /// Deletes a session with its queues, unless its record has changed. After a failure, the next check tries again.
