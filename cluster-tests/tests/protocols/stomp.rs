@@ -9,8 +9,8 @@ use warren_cluster_tests::{
 use crate::network::pki::Pki;
 
 /// Starts nodes with STOMP on the claim's AMQP ports, and WebSocket on its peer ports.
-fn start(count: usize, lines: &str) -> (Cluster, PortBlock) {
-    let mut cluster = Setup::new().http().line("auth_failure_delay = 10").lay_out(count);
+fn start(setup: Setup, count: usize, lines: &str) -> (Cluster, PortBlock) {
+    let mut cluster = setup.http().line("auth_failure_delay = 10").lay_out(count);
     let ports = PortBlock::new();
     for index in 0..count {
         let tcp = ports.amqp(index);
@@ -23,7 +23,11 @@ fn start(count: usize, lines: &str) -> (Cluster, PortBlock) {
 }
 
 fn pass(count: usize, lines: &str, modules: &str, extra: &Value) {
-    let (cluster, ports) = start(count, lines);
+    let (cluster, ports) = start(Setup::new(), count, lines);
+    pass_on(&cluster, &ports, count, modules, extra);
+}
+
+fn pass_on(cluster: &Cluster, ports: &PortBlock, count: usize, modules: &str, extra: &Value) {
     let describe = |index: usize| {
         let node = &cluster[index];
         let secret = format!("WARREN_ERLANG_COOKIE={}", node.secret());
@@ -51,6 +55,13 @@ fn receipted_messages_survive_a_killed_node() {
 }
 
 #[test]
+fn abandoned_subscriptions_are_reported_before_the_disk_is_full() {
+    let (cluster, ports) = start(Setup::new().own_disks(512).default_replicas(), 3, "");
+    pass_on(&cluster, &ports, 3, "abandoned", &Value::Null);
+    assert!(cluster[0].log().contains("durable STOMP subscriptions without a subscriber are filling this node"));
+}
+
+#[test]
 fn settings_take_effect() {
     let pki = Pki::new();
     let secure = PortBlock::new();
@@ -68,7 +79,7 @@ fn settings_take_effect() {
 #[test]
 fn a_browser_sends_and_receives() {
     fn browse() {
-        let (_cluster, ports) = start(1, "");
+        let (_cluster, ports) = start(Setup::new(), 1, "");
         Program::node("web_stomp.js").arg("--ports", ports.peer(0)).arg("--limit", 300).pass();
     }
     // Chromium aborts its requests when any interface gains or loses an address, as those of the harness's tests do.

@@ -1,4 +1,5 @@
-//! How full the shares of long-absent MQTT sessions are. The MQTT frontend measures that, and health reports it.
+//! How much of this node the queues of absent MQTT and STOMP clients take. The frontends measure that, and health
+//! reports it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,5 +54,33 @@ impl AbsentSessions {
         let mut shares: Vec<ShareUsage> = self.percentages.lock().iter().map(usage).collect();
         shares.retain(|share| share.has_evicted || share.percent >= WARNING_PERCENT);
         shares
+    }
+}
+
+/// What the durable STOMP subscriptions without a subscriber take of one resource.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Abandonment {
+    /// How many of them this node has.
+    pub queues: usize,
+    /// `disk` or `memory`.
+    pub resource: String,
+    /// Their part of the memory watermark, or of the disk space that is free or theirs.
+    pub percent: u64,
+}
+
+/// A [service](crate::Broker::service) that holds an [`Abandonment`] while it calls for a warning.
+#[derive(Default)]
+pub struct AbandonedSubscriptions(Mutex<Option<Abandonment>>);
+
+impl AbandonedSubscriptions {
+    /// Records a measurement, and returns the one before it.
+    pub fn replace(&self, found: Option<Abandonment>) -> Option<Abandonment> {
+        std::mem::replace(&mut self.0.lock(), found)
+    }
+
+    /// The latest measurement.
+    pub fn warning(&self) -> Option<Abandonment> {
+        self.0.lock().clone()
     }
 }

@@ -119,6 +119,7 @@ fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Serv
         ..frontend.clone()
     };
     let stomp = Stomp::new(Arc::clone(broker), frontend);
+    stomp.watch_subscriptions();
     let secure_web = ListenerOptions { tls: web_tls.clone(), ..web.options(plain) };
     vec![
         PLAIN.service(settings, native.options(plain), stomp.handler()),

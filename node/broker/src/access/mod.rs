@@ -27,7 +27,7 @@ pub use account::{Account, AccountRevoked};
 pub(crate) use inquiries::Inquiries;
 pub use lag::BackendLag;
 pub use principal::Principal;
-pub use subscriptions::{NoAnswer, SUBSCRIPTION_ARGUMENT};
+pub use subscriptions::{NoAnswer, SUBSCRIPTION_ARGUMENT, is_stomp_subscription};
 use warren_cluster::metadata::Metadata;
 use warren_queue_host::error::{BrokerError, Refusal, Restriction};
 use warren_queue_host::stats::Stats;

@@ -92,8 +92,7 @@ impl Access {
 
     /// The exchange and the key of each binding from a topic exchange, if the queue belongs to a subscriber.
     fn subscriptions_of(&self, queue: &Queue) -> Vec<(String, Vec<u8>)> {
-        let is_marked = || TableRef::new(&queue.arguments).get(SUBSCRIPTION_ARGUMENT).is_some();
-        if !(is_of_mqtt(&queue.name) || queue.name.starts_with(STOMP_PREFIX) || is_marked()) {
+        if !(is_of_mqtt(&queue.name) || is_stomp_subscription(queue)) {
             return Vec::new();
         }
         let view = self.metadata.projections().peek();
@@ -102,6 +101,11 @@ impl Access {
         let bindings = vhost.bindings_of_queue(&queue.name).filter(|(exchange, _)| is_topic(exchange));
         bindings.map(|(exchange, key)| (exchange.to_owned(), key.to_vec())).collect()
     }
+}
+
+/// Whether a STOMP client has declared the queue for its subscription.
+pub fn is_stomp_subscription(queue: &Queue) -> bool {
+    queue.name.starts_with(STOMP_PREFIX) || TableRef::new(&queue.arguments).get(SUBSCRIPTION_ARGUMENT).is_some()
 }
 
 fn is_of_mqtt(queue: &str) -> bool {

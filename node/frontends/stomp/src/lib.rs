@@ -7,6 +7,7 @@
 //! The codec is `warren_proto::stomp`. The transport, WebSocket and the life cycle of a connection are
 //! `warren_connection`.
 
+mod abandoned;
 mod arguments;
 mod connection;
 mod fault;

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use futures_util::future::Either;
-use warren_broker::Broker;
 use warren_broker::plugins::Plugin;
+use warren_broker::{Broker, Tasks};
 use warren_connection::websocket::{self, Endpoint};
 use warren_connection::{Framing, Slots, Transport};
 use warren_net::{Handler, Socket};
 
 use crate::framed_socket::OPTIONS;
-use crate::handshake;
 use crate::settings::Settings;
+use crate::{abandoned, handshake};
 
 /// The STOMP frontend of a node.
 pub struct Stomp {
@@ -19,6 +19,7 @@ pub struct Stomp {
     pub(crate) settings: Settings,
     pub(crate) native: Slots,
     pub(crate) websockets: Slots,
+    tasks: Tasks,
 }
 
 impl Stomp {
@@ -26,7 +27,12 @@ impl Stomp {
     pub fn new(broker: Arc<Broker>, settings: Settings) -> Arc<Self> {
         let native = Slots::new(settings.max_native_connections);
         let websockets = Slots::new(settings.websocket.max_connections);
-        Arc::new(Stomp { broker, settings, native, websockets })
+        Arc::new(Stomp { broker, settings, native, websockets, tasks: Tasks::default() })
+    }
+
+    /// Starts to measure the durable subscriptions without a subscriber, until the frontend is dropped.
+    pub fn watch_subscriptions(&self) {
+        self.tasks.spawn("stomp subscriptions", Arc::downgrade(&self.broker), abandoned::watch);
     }
 
     /// Serves STOMP over TCP or TLS.

@@ -87,6 +87,8 @@ pub enum Problem {
     QuotaReached,
     /// Long-absent MQTT sessions nearly fill their share of a node, or some were evicted.
     AbsentSessions,
+    /// Durable STOMP subscriptions without a subscriber take much of a node.
+    AbandonedSubscriptions,
     /// A warm standby does not keep up with its primary, or its promotion is stuck.
     StandbyBehind,
     /// The last scheduled backup failed, or may lack messages.
@@ -131,7 +133,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 47] = [
+    pub const ALL: [Problem; 48] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -159,6 +161,7 @@ impl Problem {
         Problem::StrandedUpstreamQueue,
         Problem::QuotaReached,
         Problem::AbsentSessions,
+        Problem::AbandonedSubscriptions,
         Problem::StandbyBehind,
         Problem::BackupFailed,
         Problem::BackupOverdue,
@@ -211,6 +214,7 @@ impl Problem {
             Problem::StrandedUpstreamQueue => "stranded_upstream_queue",
             Problem::QuotaReached => "quota_reached",
             Problem::AbsentSessions => "absent_sessions",
+            Problem::AbandonedSubscriptions => "abandoned_subscriptions",
             Problem::StandbyBehind => "standby_behind",
             Problem::BackupFailed => "backup_failed",
             Problem::BackupOverdue => "backup_overdue",

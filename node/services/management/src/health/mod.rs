@@ -18,6 +18,7 @@ mod restart;
 mod roster;
 mod rules;
 mod single_copies;
+mod subscriptions;
 mod summary;
 mod survey;
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
+use warren_broker::absent_sessions::{AbandonedSubscriptions, Abandonment};
 use warren_broker::extension::FailedShovel;
 use warren_broker::outbox::Stalled;
 use warren_broker::symptoms::quoted;
@@ -54,6 +55,8 @@ pub(crate) struct Signs {
     pub shortfall: Shortfall,
     /// Problems that will appear later, such as expiring certificates.
     pub outlook: Outlook,
+    /// Set if durable STOMP subscriptions without a subscriber take much of it.
+    pub abandonment: Option<Abandonment>,
     /// Catching up and repairing wait for disk space.
     pub lacks_room: bool,
     /// The groups whose replica has damaged entries.
@@ -91,6 +94,7 @@ impl Signs {
             failed_shovels: failed_shovels(broker),
             shortfall: Shortfall::read(process, broker),
             outlook: Outlook::read(process, broker),
+            abandonment: broker.service::<AbandonedSubscriptions>().warning(),
             stopping_since: broker.maintenance().stopping_since(),
             left_behind: left_behind(broker),
             lacks_room: broker.lacks_room_to_catch_up(),

@@ -41,6 +41,7 @@ impl Health {
         rules.formation();
         rules.found.extend(self.divergence());
         rules.found.extend(self.outlook());
+        rules.found.extend(self.abandoned_subscriptions());
         rules.outages();
         rules.poison();
         rules.redundancy();
