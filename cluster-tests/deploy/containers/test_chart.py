@@ -70,6 +70,22 @@ class Chart(unittest.TestCase):
             config = render({"replicas": replicas})["ConfigMap", "shop-warren"]["data"]["rabbitmq.conf"]
             self.assertIn(f"cluster_formation.k8s.min_pods = {majority}\n", config)
 
+    def test_a_plain_listener_in_config_replaces_the_charts(self):
+        def plain_lines(config):
+            plugins = ["rabbitmq_mqtt", "rabbitmq_web_mqtt"]
+            objects = render({"tls": {"secretName": "tls", "verifyClients": True}, "plugins": plugins, "config": config})
+            lines = objects["ConfigMap", "shop-warren"]["data"]["rabbitmq.conf"].splitlines()
+            return {line for line in lines if ".tcp." in line and not line.startswith(("management", "#"))}
+
+        own = {"listeners.tcp.default = 5672", "mqtt.listeners.tcp.default = 1883", "web_mqtt.tcp.port = 15675"}
+        self.assertEqual(plain_lines("# listeners.tcp.1 = 5672"), own)
+        for line, replaced in [
+            ("listeners.tcp.1 = 5672", "listeners.tcp.default = 5672"),
+            ("mqtt.listeners.tcp.local = 127.0.0.1:11883", "mqtt.listeners.tcp.default = 1883"),
+            ("web_mqtt.tcp.listener = 127.0.0.1:15675", "web_mqtt.tcp.port = 15675"),
+        ]:
+            self.assertEqual(plain_lines(f"heartbeat = 30\n{line}\n"), own - {replaced} | {line})
+
     def test_scaling_restarts_no_pod(self):
         one, five = (render({"replicas": count})["StatefulSet", "shop-warren"]["spec"]["template"] for count in [1, 5])
         self.assertEqual(one, five)

@@ -3,6 +3,11 @@
 {{- fail "tls.only and tls.verifyClients need tls.secretName" -}}
 {{- end -}}
 {{- $ports := include "warren.clientPorts" . | fromYaml -}}
+{{- /*
+Plain ports are named, since required client certificates close the default ones. Listeners with different names add up,
+so a protocol gets no such line if `config` has a plain listener for it.
+*/ -}}
+{{- $config := .Values.config | default "" -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -34,7 +39,9 @@ data:
     {{- if $tls.only }}
     listeners.tcp = none
     {{- else }}
+    {{- if not (regexMatch `(?m)^\s*listeners\.tcp\b` $config) }}
     listeners.tcp.default = 5672
+    {{- end }}
     management.tcp.port = 15672
     {{- end }}
     {{- if $tls.verifyClients }}
@@ -47,7 +54,7 @@ data:
     {{ $protocol }}.listeners.ssl.default = {{ . }}
     {{- if $tls.only }}
     {{ $protocol }}.listeners.tcp = none
-    {{- else }}
+    {{- else if not (regexMatch (printf `(?m)^\s*%s\.listeners\.tcp\b` $protocol) $config) }}
     {{ $protocol }}.listeners.tcp.default = {{ get $ports $protocol }}
     {{- end }}
     {{- end }}
@@ -64,7 +71,7 @@ data:
     {{- end }}
     {{- if $tls.only }}
     web_{{ $protocol }}.tcp.listener = none
-    {{- else }}
+    {{- else if not (regexMatch (printf `(?m)^\s*web_%s\.tcp\.(listener|port)\b` $protocol) $config) }}
     web_{{ $protocol }}.tcp.port = {{ get $ports (printf "web-%s" $protocol) }}
     {{- end }}
     {{- end }}
