@@ -184,6 +184,20 @@ fn a_node_does_not_start_empty_beside_its_data_under_another_host_name() {
     assert!(status == Some(78) && said.contains(&format!("WARREN_NODENAME={former}")), "{status:?} {said}");
     assert!(!node.data_dir().join(node.name()).exists());
 
+    // Of several directories, the one that was written last is offered, in whatever order they are listed.
+    let others = ["a", "z"].map(|suffix| format!("{former}-{suffix}"));
+    for (hours, latest) in (1..).zip(&others) {
+        fs::create_dir(node.data_dir().join(latest)).unwrap();
+        let file = fs::File::create(node.data_dir().join(latest).join("node.json")).unwrap();
+        file.set_modified(std::time::SystemTime::now() + Duration::from_hours(hours)).unwrap();
+        let (_, said) = node.refused_start(LIMIT);
+        assert!(said.contains(&format!("WARREN_NODENAME={latest}.")), "{said}");
+        assert!(said.contains(&format!("{hours} more host names")), "{said}");
+    }
+    for other in others {
+        fs::remove_dir_all(node.data_dir().join(other)).unwrap();
+    }
+
     // Two nodes of one list of peers share the directory on purpose.
     let name = node.name().to_owned();
     let peers = format!(

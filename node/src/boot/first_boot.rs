@@ -1,7 +1,9 @@
 //! Checks that apply only to a node without data.
 
+use std::cmp::Reverse;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use warren_broker::WeakPassword;
 
@@ -40,17 +42,31 @@ pub enum FirstBootError {
     /// It would come up empty beside the data that it had under another host name.
     #[error(
         "{node} has no data, but {} holds that of {former}; nothing was changed. To use that data, restore the host name \
-         or set WARREN_NODENAME={former}. To start empty, move that directory away, or set another WARREN_DATA_DIR",
-        .dir.display()
+         or set WARREN_NODENAME={former}. To start empty, move that directory away, or set another WARREN_DATA_DIR{}",
+        .dir.display(),
+        older_names(.older)
     )]
     Renamed {
         /// The node's present name.
         node: NodeName,
-        /// The name under which the data is stored.
+        /// The name that was used last.
         former: NodeName,
         /// The directory of that data.
         dir: PathBuf,
+        /// The other former names with data, the latest first.
+        older: Vec<NodeName>,
     },
+}
+
+fn older_names(older: &[NodeName]) -> String {
+    let named: Vec<&str> = older.iter().take(MAX_NAMED).map(NodeName::as_str).collect();
+    match older.len() {
+        0 => String::new(),
+        count => format!(
+            ". The directories of {count} more host names were written earlier, and must move too for an empty start: {}",
+            named.join(", ")
+        ),
+    }
 }
 
 /// Checks that a node which has never booted takes the place neither of RabbitMQ's, nor of itself under another host
@@ -80,10 +96,23 @@ pub fn check_name(configuration: &Configuration) -> Result<(), FirstBootError> {
     if has_node(&node_dir(data_dir, node)) {
         return Ok(());
     }
-    match stopped_neighbours(configuration).find(|other| other.prefix() == node.prefix()) {
-        Some(former) => Err(FirstBootError::Renamed { node: node.clone(), dir: node_dir(data_dir, &former), former }),
-        None => Ok(()),
-    }
+
+    // Under 0.9, each new container left a directory of its own. Only the latest has the data that clients last saw.
+    let mut names: Vec<NodeName> =
+        stopped_neighbours(configuration).filter(|other| other.prefix() == node.prefix()).collect();
+    names.sort_by_cached_key(|name| Reverse(last_written(&node_dir(data_dir, name))));
+    let Some((former, older)) = names.split_first() else { return Ok(()) };
+    Err(FirstBootError::Renamed {
+        node: node.clone(),
+        former: former.clone(),
+        dir: node_dir(data_dir, former),
+        older: older.to_vec(),
+    })
+}
+
+/// When an entry of a node's directory last changed.
+fn last_written(dir: &Path) -> Option<SystemTime> {
+    dir.read_dir().ok()?.flatten().filter_map(|entry| entry.metadata().ok()?.modified().ok()).max()
 }
 
 /// The other nodes with data in the data directory, except those that evidently share it on purpose: nodes that run,
