@@ -103,7 +103,8 @@ fn one_cluster_forms_and_no_second(lines: &str, start_registry: impl Fn() -> Ser
     cluster[0].stop(Stop::Kill);
     drop(registry);
     let _registry = start_registry();
-    start_until_logged(&mut cluster[0], "waiting for more nodes to register");
+    start_until_logged(&mut cluster[0], "a new cluster needs more of its nodes to run at once; start them together");
+    assert!(cluster[0].log().contains("waiting for more nodes to register"));
 
     (1..5).for_each(|index| cluster[index].start());
     cluster.wait_ready();

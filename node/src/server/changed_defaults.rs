@@ -17,6 +17,7 @@ use warren_metastore::records::{HashingAlgorithm, User};
 use super::readiness::PreviousRelease;
 use super::running_node::{QueryError, RunningNode};
 use crate::config::Configuration;
+use crate::config::settings::Settings;
 
 /// Users that are named one by one. The running node reads only a limited output.
 const MAX_NAMED: usize = 10;
@@ -73,6 +74,7 @@ pub async fn list(configuration: &Configuration, node: &RunningNode, previous: &
                 .to_owned(),
         );
     }
+    changes.extend(of_lone_discovery(settings, previous.nodes).map(str::to_owned));
     if !previous.has_flag(KHEPRI_DB) {
         changes.extend(of_legacy_store(previous.nodes).map(str::to_owned));
     }
@@ -153,6 +155,16 @@ fn of_remote_permissions(keys: &BTreeMap<String, Value>) -> Option<&'static str>
     )
 }
 
+/// For a node that runs alone, and would wait for a second one if it had to form its cluster again.
+fn of_lone_discovery(settings: &Settings, nodes: usize) -> Option<&'static str> {
+    let cluster = &settings.cluster;
+    let has_backend = cluster.dns.is_some() || cluster.registry.is_some() || cluster.min_pods > 1;
+    (nodes <= 1 && has_backend && cluster.target_size_hint.is_none()).then_some(
+        "after a reset or on an empty volume, this node waits for a second one; if it is to run alone, set \
+         `cluster_formation.target_cluster_size_hint = 1`",
+    )
+}
+
 fn of_legacy_store(nodes: usize) -> Option<&'static str> {
     match nodes {
         0 | 1 => None,
@@ -213,6 +225,15 @@ mod tests {
         let ldap = "auth_backends.1 = ldap\nauth_ldap.servers.1 = 127.0.0.1\n\
                     auth_ldap.queries.vhost_access = {constant, true}";
         assert!(warning(ldap).is_some_and(|warning| warning.contains("65 s")));
+    }
+
+    #[test]
+    fn only_a_lone_node_with_discovery_and_no_size_is_told_that_it_would_wait() {
+        let warns = |lines: &str, nodes| of_lone_discovery(&load_text(lines, &[]).unwrap().settings, nodes).is_some();
+        let dns = "cluster_formation.peer_discovery_backend = dns\ncluster_formation.dns.hostname = mq.invalid";
+        assert!(warns(dns, 1));
+        assert!(!warns(dns, 3) && !warns("", 1));
+        assert!(!warns(&format!("{dns}\ncluster_formation.target_cluster_size_hint = 1"), 1));
     }
 
     #[test]

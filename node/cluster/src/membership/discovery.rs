@@ -53,6 +53,8 @@ pub struct Listing {
     pub peers: Vec<Peer>,
     /// Whether the registry has chosen this node to form the cluster.
     pub may_form: bool,
+    /// Whether the registry knows no cluster, and too few nodes to form one.
+    pub lacks_nodes: bool,
 }
 
 /// The list of peers during formation. The transport dials exactly these.
@@ -136,9 +138,17 @@ impl Candidates<'_> {
         matches!(self.discovery, Discovery::Dns { target_size, .. } if self.peers.len() <= target_size / 2)
     }
 
-    /// Whether this node would form the cluster if the configuration expected fewer nodes.
-    pub(super) fn lacks_company(&self, me: &Peer) -> bool {
-        self.has_too_few_records() || matches!(self.discovery, Discovery::Seed { name, .. } if *name == me.name)
+    /// What an operator can do, if this node would form the cluster if the configuration expected fewer nodes.
+    pub(super) fn remedy_for_too_few_nodes(&self, me: &Peer) -> Option<&'static str> {
+        const OF_NODES: &str = "start them together, or set cluster_formation.target_cluster_size_hint = 1";
+        const OF_PODS: &str =
+            "give the StatefulSet podManagementPolicy: Parallel, or set cluster_formation.k8s.min_pods = 1";
+        match self.discovery {
+            Discovery::Static => None,
+            Discovery::Dns { .. } => self.has_too_few_records().then_some(OF_NODES),
+            Discovery::Registry(listing) => listing.borrow().lacks_nodes.then_some(OF_NODES),
+            Discovery::Seed { name, .. } => (*name == me.name).then_some(OF_PODS),
+        }
     }
 
     /// Adds the callers whose cluster has this node as a member. Returns whether there are any.

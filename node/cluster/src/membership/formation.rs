@@ -205,10 +205,10 @@ pub async fn find_cluster(
         } else if round.is_multiple_of(ROUNDS_PER_LOG) {
             let missing = candidates.missing(me, &hellos);
             tracing::info!(?missing, "waiting for the other nodes to form the cluster");
-            if round > 0 && candidates.lacks_company(me) {
+            if let Some(remedy) = candidates.remedy_for_too_few_nodes(me).filter(|_| round > 0) {
                 tracing::warn!(
-                    "a new cluster needs a majority of its nodes to run at once; for a cluster of one node, set \
-                     cluster_formation.target_cluster_size_hint = 1"
+                    "a new cluster needs more of its nodes to run at once; {remedy} if this node is to run alone or to \
+                     start first"
                 );
             }
         }

@@ -181,7 +181,7 @@ impl Rounds {
                 "waiting for the registered cluster; delete the key if it is permanently lost"
             );
         }
-        Ok(Some(Listing { peers, may_form }))
+        Ok(Some(Listing { peers, may_form, lacks_nodes: founder.is_none() && !has_enough_nodes }))
     }
 
     fn may_log(&mut self, now: Instant) -> bool {
