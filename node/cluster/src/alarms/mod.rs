@@ -248,7 +248,8 @@ impl Alarms {
                     node,
                     free_bytes,
                     limit_bytes,
-                    "resource alarm set: publishers are blocked until it is cleared"
+                    "resource alarm set: publishers are blocked until it is cleared; `warren diagnostics check_health` \
+                     names the remedy"
                 );
             }
             Change::Cleared(node, resource) => {

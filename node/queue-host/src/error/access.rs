@@ -11,8 +11,8 @@ pub enum LoopbackRule {
     #[error("user '{user}' can only connect via localhost, without a proxy, unless {}", exemption(user))]
     User { user: String },
     #[error(
-        "user '{user}' can only connect via localhost with the default password. Change it, or set {}. A new \
-         container takes RABBITMQ_DEFAULT_PASS",
+        "user '{user}' can only connect via localhost with the default password. Change it, or set {}. A container \
+         with a new volume takes RABBITMQ_DEFAULT_PASS",
         exemption(user)
     )]
     DefaultPassword { user: String },
