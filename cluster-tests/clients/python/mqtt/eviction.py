@@ -30,6 +30,17 @@ def test_those_away_longest_give_up_their_part_of_the_queue_limit(case: Case) ->
     equal((returned.present, returned.message().payload, case.session("a", version=4).present), (True, b"kept", False))
 
 
+def test_they_make_room_when_present_clients_need_more_than_half_of_the_queue_limit(case: Case) -> None:
+    case.ctl("set_vhost_limits", "-p", case.vhost, '{"max-queues": 6}')
+    for client_id in "abc":
+        leave(case, client_id)
+    for number in range(4):
+        becomes(lambda: len(case.queues()) < 6, True)
+        case.session(f"present{number}", version=4).subscribe("t")
+    names = ["c", *(f"present{number}" for number in range(4))]
+    becomes(lambda: sorted(case.queues()), [f"mqtt-subscription-{name}qos1" for name in names])
+
+
 def test_an_abandoned_backlog_goes_when_it_exceeds_its_share_of_the_disk(case: Case) -> None:
     body = bytes(1 << 20)
     messages = case.metric("rabbitmq_disk_space_available_bytes") // 2 // len(body)

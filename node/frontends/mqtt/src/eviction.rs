@@ -31,6 +31,8 @@ const CONCURRENCY: usize = 32;
 const SPACE_DIVISOR: u64 = 4;
 /// They may take this fraction of a limit on queues.
 const QUEUES_DIVISOR: u64 = 2;
+/// They leave this fraction of such a limit free, for the clients that arrive before the next check.
+const HEADROOM_DIVISOR: u64 = 10;
 
 /// An estimate for a session's record and two bindings, from the sizes in `docs/reference/memory-use.md`.
 const SESSION_MEMORY: u64 = 4_000;
@@ -78,6 +80,12 @@ fn take_excess<T>(sessions: &mut Vec<T>, mut share: u64, cost: impl Fn(&T) -> u6
     sessions.extract_if(.., is_excess).collect()
 }
 
+/// The share of a limit on queues, of which everything but the long-absent sessions takes `others`. It shrinks near the
+/// limit, so that no client is refused for the sake of sessions that may never be resumed.
+fn queue_share(limit: u64, others: u64) -> u64 {
+    (limit / QUEUES_DIVISOR).min(limit.saturating_sub(others + limit.div_ceil(HEADROOM_DIVISOR)))
+}
+
 impl Mqtt {
     /// The sessions that have been away for more than `retention_ms`, the most recently seen first.
     async fn long_absent(&self, retention_ms: u64) -> Vec<Absent> {
@@ -114,7 +122,7 @@ impl Mqtt {
     /// The sessions that do not fit into one of the shares. Also reports how full each share is.
     async fn beyond_shares(&self, mut absent: Vec<Absent>) -> Vec<Excess> {
         let groups: BTreeSet<GroupId> = absent.iter().flat_map(|session| session.queues.iter().copied()).collect();
-        let usage = self.broker.queue_usage(&Vec::from_iter(groups)).await;
+        let usage = self.broker.queue_usage(&Vec::from_iter(groups.iter().copied())).await;
         let sum = |session: &Absent, part: fn(&QueueUsage) -> u64| -> u64 {
             session.queues.iter().filter_map(|group| usage.get(group)).map(part).sum()
         };
@@ -123,6 +131,20 @@ impl Mqtt {
         // bounds what the sessions take together.
         let theirs: u64 = usage.values().map(|queue| queue.disk).sum();
         let stored = if theirs > 0 { self.broker.stored_queue_bytes().await } else { 0 };
+
+        // Count before any session is chosen for eviction, since its queues still exist.
+        let view = self.broker.metadata().projections().load();
+        let all_others = view.queue_count().saturating_sub(groups.len()) as u64;
+        let limits: Vec<(&str, u64)> = view
+            .vhosts()
+            .filter_map(|vhost| {
+                let limit = u64::try_from(vhost.max_queues?).ok()?;
+                let here = absent.iter().filter(|session| session.record.vhost == *vhost.name);
+                let sessions = MqttSession::count(view.tree(), &vhost.name).saturating_sub(here.count());
+                let queues = view.vhost(&vhost.name)?.queues().filter(|queue| !groups.contains(&queue.group)).count();
+                Some((&*vhost.name, queue_share(limit, sessions.max(queues) as u64)))
+            })
+            .collect();
 
         let mut excess = Vec::new();
         let mut percentages = BTreeMap::new();
@@ -147,16 +169,13 @@ impl Mqtt {
         apply("memory", resources.memory_limit / SPACE_DIVISOR, u64::MAX, &memory);
 
         // A virtual host's limit also bounds the number of its sessions, so a session without queues counts as one.
-        let view = self.broker.metadata().projections().load();
-        for vhost in view.vhosts() {
-            if let Some(limit) = vhost.max_queues.and_then(|limit| u64::try_from(limit).ok()) {
-                let is_here = |session: &Absent| session.record.vhost == *vhost.name;
-                let queues = |session: &Absent| if is_here(session) { session.queues.len().max(1) as u64 } else { 0 };
-                apply("max-queues", limit / QUEUES_DIVISOR, u64::MAX, &queues);
-            }
+        for (vhost, share) in limits {
+            let queues =
+                |session: &Absent| if session.record.vhost == vhost { session.queues.len().max(1) as u64 } else { 0 };
+            apply("max-queues", share, u64::MAX, &queues);
         }
         if let Some(limit) = self.broker.config().limits.queues {
-            apply("cluster_queue_limit", limit as u64 / QUEUES_DIVISOR, u64::MAX, &|session| {
+            apply("cluster_queue_limit", queue_share(limit as u64, all_others), u64::MAX, &|session| {
                 session.queues.len() as u64
             });
         }
@@ -190,6 +209,11 @@ impl Mqtt {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_share_of_a_limit_gives_way_to_other_queues() {
+        assert_eq!([0, 40, 60, 90, 120].map(|others| queue_share(100, others)), [50, 50, 30, 0, 0]);
+    }
 
     #[test]
     fn the_oldest_sessions_go_first_but_not_for_one_that_is_too_large_or_if_they_cost_nothing() {
