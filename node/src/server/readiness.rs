@@ -5,6 +5,7 @@ use serde_json::Value;
 use warren_broker::OLDEST_SERVED;
 use warren_broker::alarms::{DiskLimit, disk};
 use warren_broker::feature_flags::catalogue::{WARREN_0_9, WARREN_0_10};
+use warren_management::health::Problem;
 use warren_management::wire::{Request, Row};
 
 use super::running_node::{QueryError, RunningNode};
@@ -34,6 +35,11 @@ pub enum NotReady {
         limit / 1_000_000
     )]
     DiskSpace { free: u64, limit: u64 },
+    #[error(
+        "the nodes have different legacy tables, and the minority would not start on this release: while all nodes run \
+         0.9, resolve the finding tables_diverged of `warren diagnostics check_health`"
+    )]
+    DivergedTables,
     #[error(transparent)]
     LossyPolicy(#[from] warren_broker::start::LossyPolicy),
 }
@@ -41,6 +47,7 @@ pub enum NotReady {
 /// What a running node of the previous release says about itself.
 pub struct PreviousRelease {
     flags: Vec<Row>,
+    has_diverged_tables: bool,
     /// The size of its cluster.
     pub nodes: usize,
     /// Its effective configuration, by key.
@@ -58,7 +65,7 @@ impl PreviousRelease {
         let status = node.ask("cluster_status", Request::default()).await?.value;
         let nodes = Vec::<Value>::deserialize(&status["disk_nodes"])?.len();
         let environment = node.ask("environment", Request::default()).await?.value;
-        Ok(Some(PreviousRelease { flags, nodes, environment }))
+        Ok(Some(PreviousRelease { flags, has_diverged_tables: reports_divergence(&status), nodes, environment }))
     }
 
     /// Whether its cluster has enabled the feature flag.
@@ -74,6 +81,9 @@ impl PreviousRelease {
         }
         if !self.has_flag(WARREN_0_9) {
             return Ok(Some(NotReady::Flag));
+        }
+        if self.has_diverged_tables {
+            return Ok(Some(NotReady::DivergedTables));
         }
 
         if let Some(version) = too_old(&self.environment[LIMIT_KEY]) {
@@ -98,6 +108,10 @@ pub fn check_disk(Configuration { data_dir: dir, node, settings, .. }: &Configur
 fn check_free_space(setting: DiskLimit, free: u64, size: u64) -> Result<(), NotReady> {
     let limit = DiskLimit::OfVolume.bytes(|| 0, size);
     if setting == DiskLimit::OfVolume && free < limit { Err(NotReady::DiskSpace { free, limit }) } else { Ok(()) }
+}
+
+fn reports_divergence(status: &Value) -> bool {
+    status["findings"].as_array().into_iter().flatten().any(|found| found["problem"] == Problem::TablesDiverged.name())
 }
 
 fn outdated_queue(replica: &Row) -> Option<NotReady> {
@@ -132,6 +146,12 @@ mod tests {
         assert_eq!(outdated("leader", json!(8)), None);
         assert_eq!(outdated("follower", json!(1)), None);
         assert_eq!(outdated("down", json!("")), None);
+    }
+
+    #[test]
+    fn of_all_findings_only_diverged_tables_hold_the_upgrade_up() {
+        assert!(reports_divergence(&json!({"findings": [{"problem": "node_down"}, {"problem": "tables_diverged"}]})));
+        assert!(!reports_divergence(&json!({"findings": [{"problem": "node_down"}]})));
     }
 
     #[test]
