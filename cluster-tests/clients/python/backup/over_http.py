@@ -35,6 +35,7 @@ def backups(site: Site) -> None:
         site.http(method, path, 401, user="reader")
     site.http("PUT", "backups/..%2Fb", 400)
     site.http("POST", "backups/b/verify", 404)
+    assert "only in format 2" in site.http("PUT", "backups/b", 400, '{"format": 1}')
     site.http("PUT", "backups/b", 202)
     await_job(site, "b")
     site.http("PUT", "backups/b", 400)

@@ -40,6 +40,13 @@ pub struct CreateOptions {
     pub format: Option<u64>,
 }
 
+impl CreateOptions {
+    /// Refuses a format that is not written.
+    pub(crate) fn check(&self) -> Result<()> {
+        if self.format.is_some_and(|format| format != FORMAT_OBJECTS) { Err(Error::InvalidFormat) } else { Ok(()) }
+    }
+}
+
 /// Writes a backup into a new or empty store. After a failure the store is empty again, if it can be reached.
 pub fn create(link: &dyn Link, store: &dyn Store, options: &CreateOptions, progress: &Progress) -> Result<()> {
     create_for(None, link, store, options, progress)
@@ -53,9 +60,7 @@ pub fn create_for(
     options: &CreateOptions,
     progress: &Progress,
 ) -> Result<()> {
-    if options.format.is_some_and(|format| format != FORMAT_OBJECTS) {
-        return Err(Error::InvalidFormat);
-    }
+    options.check()?;
 
     let run = Run { id: warren_env::random::id() >> 11, started: now(), schedule };
     link.logged("backup", &store.address().display(), progress, &mut || {

@@ -27,7 +27,10 @@ pub enum Error {
     Bucket { path: PathBuf, cause: S3Error },
     #[error("an S3 address has the form s3://BUCKET/PREFIX, and none of its parts is empty, '.' or '..'")]
     InvalidAddress,
-    #[error("backups are written only in format 2, because format 1 lacks the waiting results of atomic commits")]
+    #[error(
+        "backups are written only in format 2, because format 1 lacks the waiting results of atomic commits: \
+         leave the format out"
+    )]
     InvalidFormat,
     #[error("{path} has format 1, which is read only from a directory: copy it into one")]
     FilesInBucket { path: PathBuf },

@@ -159,7 +159,10 @@ impl Node {
         let jobs = self.broker.service::<Jobs>();
         let (word, fills) = match (&action, path.exists()) {
             (Action::Create(_), true) => return Err(Error::NotEmpty { path }),
-            (Action::Create(_), false) => ("create", Some(path.clone())),
+            (Action::Create(options), false) => {
+                options.check()?;
+                ("create", Some(path.clone()))
+            }
             (_, false) => return Err(Error::NoSuchBackup(name.to_owned())),
             (Action::Verify, true) => ("verify", None),
             (Action::Restore(_), true) => ("restore", None),
