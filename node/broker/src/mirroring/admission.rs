@@ -125,7 +125,15 @@ impl Mirroring {
         if !room.holds(need) {
             if survey.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                 survey.warned_at = Some(Instant::now());
-                tracing::warn!(queue = %queue.name, vhost = %queue.vhost, ?need, ?room, "queue keeps one copy until all nodes have room for its replicas");
+                tracing::warn!(
+                    queue = %queue.name,
+                    vhost = %queue.vhost,
+                    needed_disk = need.disk,
+                    needed_memory = need.memory,
+                    spare_disk = room.disk,
+                    spare_memory = room.memory,
+                    "queue keeps one copy until all nodes have room for its replicas"
+                );
             }
             return Admission::Refused;
         }
