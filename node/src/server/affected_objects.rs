@@ -43,11 +43,12 @@ impl Change {
         match self {
             Change::DeadLettersWithoutRoute => {
                 "dead letters without a route stay on disk; bind a queue for them, or once all nodes are upgraded, set \
-                 `dead-letter-strategy` to `at-most-once` in a policy"
+                 `dead-letter-strategy` to `at-most-once` in a policy, with `--force` if some already wait"
             }
             Change::DeadLettersForFullQueue => {
                 "dead letters stay on disk, without a limit, while their target is full; consume them, or once all \
-                 nodes are upgraded, set `dead-letter-strategy` to `at-most-once` in a policy"
+                 nodes are upgraded, set `dead-letter-strategy` to `at-most-once` in a policy, with `--force` if some \
+                 already wait"
             }
             Change::PolicyForClassicQueues => {
                 "a policy with the `dead-letter-strategy` `at-most-once` applies to classic queues; to prevent that, \
@@ -62,12 +63,12 @@ impl Change {
                  to drop it, set `delivery-limit` to 20 in a policy"
             }
             Change::Replicas => {
-                "with warren_0.10.0, a durable classic queue is copied to three nodes and needs two of them; to keep \
-                 one copy, set `classic_queue.default_replicas = 1`"
+                "with warren_0.10.0 and khepri_db, a durable classic queue is copied to three nodes and needs two of \
+                 them; each needs disk space for its largest backlog, or blocks all publishers; to keep one copy, set `classic_queue.default_replicas = 1`"
             }
             Change::Sync => {
-                "a durable classic queue syncs before it confirms, and keeps messages without a delivery mode; for the \
-                 previous speed, set `classic_queue.fsync = false`"
+                "a durable classic queue syncs before it confirms, and keeps messages without a delivery mode, but not \
+                 those that 0.9 has taken, so consume them first; for the previous speed, set `classic_queue.fsync = false`"
             }
             Change::Mandatory => {
                 "an exchange that delays or deduplicates returns a mandatory message that has no route yet; bind the \

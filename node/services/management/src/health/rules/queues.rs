@@ -87,8 +87,8 @@ impl Rules<'_> {
             let reason =
                 format!("Queues on node {} cannot forward their dead letters or held messages{why}.", node.name);
             let remedy = "Bind a target, or bring it back, or make room in it. To give the messages up, use \
-                          discard_dead_letters, or set the dead-letter-strategy at-most-once. The bindings show the \
-                          targets:";
+                          discard_dead_letters, or set the dead-letter-strategy at-most-once with --force. The bindings \
+                          show the targets:";
             let command = format!("warren ctl list_bindings -p {}", quoted(vhost));
             self.add(Problem::OutboxStalled, &[node], &queues, reason, remedy, command);
         }
