@@ -61,7 +61,7 @@ impl AbsentSessions {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Abandonment {
-    /// How many of them this node has.
+    /// How many such subscriptions have a queue or a replica on this node.
     pub queues: usize,
     /// `disk` or `memory`.
     pub resource: String,
@@ -69,12 +69,12 @@ pub struct Abandonment {
     pub percent: u64,
 }
 
-/// A [service](crate::Broker::service) that holds an [`Abandonment`] while it calls for a warning.
+/// A [service](crate::Broker::service) with this node's latest [`Abandonment`], if that is large enough to report.
 #[derive(Default)]
 pub struct AbandonedSubscriptions(Mutex<Option<Abandonment>>);
 
 impl AbandonedSubscriptions {
-    /// Records a measurement, and returns the one before it.
+    /// Records a measurement, and returns the previous measurement.
     pub fn replace(&self, found: Option<Abandonment>) -> Option<Abandonment> {
         std::mem::replace(&mut self.0.lock(), found)
     }

@@ -155,7 +155,7 @@ fn of_remote_permissions(keys: &BTreeMap<String, Value>) -> Option<&'static str>
     )
 }
 
-/// For a node that runs alone, and would wait for a second one if it had to form its cluster again.
+/// The warning for a lone node with peer discovery, which would wait for a second node if it started without data.
 fn of_lone_discovery(settings: &Settings, nodes: usize) -> Option<&'static str> {
     let cluster = &settings.cluster;
     let has_backend = cluster.dns.is_some() || cluster.registry.is_some() || cluster.min_pods > 1;

@@ -138,7 +138,7 @@ impl Candidates<'_> {
         matches!(self.discovery, Discovery::Dns { target_size, .. } if self.peers.len() <= target_size / 2)
     }
 
-    /// What an operator can do, if this node would form the cluster if the configuration expected fewer nodes.
+    /// Advice for the operator, if formation waits only because the configuration expects more nodes.
     pub(super) fn remedy_for_too_few_nodes(&self, me: &Peer) -> Option<&'static str> {
         const OF_NODES: &str = "start them together, or set cluster_formation.target_cluster_size_hint = 1";
         const OF_PODS: &str =

@@ -80,8 +80,8 @@ fn take_excess<T>(sessions: &mut Vec<T>, mut share: u64, cost: impl Fn(&T) -> u6
     sessions.extract_if(.., is_excess).collect()
 }
 
-/// The share of a limit on queues, of which everything but the long-absent sessions takes `others`. It shrinks near the
-/// limit, so that no client is refused for the sake of sessions that may never be resumed.
+/// How much of a `limit` on queues the long-absent sessions may take, while all other queues take `others`. The share
+/// shrinks near the limit, so that sessions which may never be resumed make room for new clients.
 fn queue_share(limit: u64, others: u64) -> u64 {
     (limit / QUEUES_DIVISOR).min(limit.saturating_sub(others + limit.div_ceil(HEADROOM_DIVISOR)))
 }
@@ -132,7 +132,7 @@ impl Mqtt {
         let theirs: u64 = usage.values().map(|queue| queue.disk).sum();
         let stored = if theirs > 0 { self.broker.stored_queue_bytes().await } else { 0 };
 
-        // Count before any session is chosen for eviction, since its queues still exist.
+        // Count before `apply` removes sessions from `absent`, or their queues would count among the other queues.
         let view = self.broker.metadata().projections().load();
         let all_others = view.queue_count().saturating_sub(groups.len()) as u64;
         let limits: Vec<(&str, u64)> = view

@@ -13,10 +13,10 @@ use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
 
 const INTERVAL: Duration = Duration::from_secs(30);
-/// This much of a resource leaves an operator time to act before an alarm blocks all publishers.
+/// The share of the disk or memory at which to warn. It is low enough to leave time before an alarm blocks publishers.
 const WARNING_PERCENT: u64 = 25;
 
-/// Measures this node's subscriptions until the broker is dropped, and logs when they begin to take too much.
+/// Measures the subscriptions without a subscriber until the broker is dropped. Logs each rise to [`WARNING_PERCENT`].
 pub async fn watch(broker: Weak<Broker>) {
     loop {
         warren_env::tick::sleep(INTERVAL).await;
@@ -35,7 +35,7 @@ pub async fn watch(broker: Weak<Broker>) {
     }
 }
 
-/// The resource of which they take most, if that is enough for a warning.
+/// The larger of the subscriptions' shares of disk and of memory, if that share reaches [`WARNING_PERCENT`].
 async fn measure(broker: &Broker) -> Option<Abandonment> {
     let mut usage = broker.queue_usage(&durable_subscriptions(broker)).await;
     usage.retain(|_, queue| !queue.has_consumers);
@@ -43,7 +43,7 @@ async fn measure(broker: &Broker) -> Option<Abandonment> {
         return None;
     }
 
-    // The queues of one topic can share their bodies, so the stores' size bounds what they take together.
+    // The queues of one topic can share their bodies, so cap the sum at the size of the queue stores.
     let disk = usage.values().map(|queue| queue.disk).sum::<u64>().min(broker.stored_queue_bytes().await);
     let memory: u64 = usage.values().map(|queue| queue.memory).sum();
     let resources = broker.alarms().stats();

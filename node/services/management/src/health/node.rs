@@ -55,7 +55,7 @@ pub(crate) struct Signs {
     pub shortfall: Shortfall,
     /// Problems that will appear later, such as expiring certificates.
     pub outlook: Outlook,
-    /// Set if durable STOMP subscriptions without a subscriber take much of it.
+    /// Set if durable STOMP subscriptions without a subscriber take much of the node's disk or memory.
     pub abandonment: Option<Abandonment>,
     /// Catching up and repairing wait for disk space.
     pub lacks_room: bool,

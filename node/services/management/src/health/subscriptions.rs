@@ -5,7 +5,7 @@ use warren_broker::absent_sessions::Abandonment;
 use super::{Finding, Health, Problem};
 
 impl Health {
-    /// One finding that describes the worst node, since the nodes often fill together.
+    /// A single finding for all affected nodes, with the figures of the fullest, since replicas fill together.
     pub(super) fn abandoned_subscriptions(&self) -> Option<Finding> {
         let nodes: Vec<(&String, &Abandonment)> =
             self.running().filter_map(|node| Some((&node.name, node.signs()?.abandonment.as_ref()?))).collect();
