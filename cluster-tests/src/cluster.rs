@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::disk::{self, LoopDisk};
 use crate::node::{Node, Stop};
 use crate::ports::PortBlock;
-use crate::{SharedCluster, wait_for};
+use crate::{Host, SharedCluster, wait_for};
 
 /// Longest time that a node may take from its start until it serves clients. Generous: the machine may be busy.
 pub const READY_LIMIT: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ pub const READY_LIMIT: Duration = Duration::from_secs(60);
 /// Longest time that a queue may be without a leader.
 const LEADER_LIMIT: Duration = Duration::from_secs(60);
 
-/// What a test wants of its cluster beyond the number of nodes.
+/// What a test wants of its cluster beyond the number of nodes. Nodes run the shipped defaults unless it says otherwise.
 #[derive(Default)]
 pub struct Setup {
     extra: Vec<String>,
@@ -28,8 +28,6 @@ pub struct Setup {
     own_disks: Option<u64>,
     tested: bool,
     shovels: bool,
-    returning_leaders: bool,
-    default_replicas: bool,
     prefix: Option<&'static str>,
 }
 
@@ -76,18 +74,19 @@ impl Setup {
         self
     }
 
-    /// Lets leaders return to their nodes. They stay otherwise, because tests look a leader up and then stop its node
-    /// or count its work.
-    pub fn returning_leaders(mut self) -> Setup {
-        self.returning_leaders = true;
-        self
+    /// Keeps leaders where they were elected. By default they return to a restarted node after 30 s, which upsets a test
+    /// that looks a leader up and then stops its node or counts its work.
+    pub fn leaders_stay(self) -> Setup {
+        self.line("queue_leader_return.enabled = false")
     }
 
-    /// Lets durable classic queues have their default replicas. They stay on one node otherwise, because tests use them
-    /// to reach the classic store, or stop the node that has them.
-    pub fn default_replicas(mut self) -> Setup {
-        self.default_replicas = true;
-        self
+    /// Chooses where durable classic queues are kept. A test says why it asks for [`Host::Local`], unless it runs
+    /// [on both hosts](crate::on_both_hosts).
+    pub fn host(self, host: Host) -> Setup {
+        match host {
+            Host::Local => self.line("classic_queue.default_replicas = 1"),
+            Host::Group => self,
+        }
     }
 
     /// Begins the nodes' names with this instead of `w`.
@@ -111,12 +110,6 @@ impl Setup {
             let _ = writeln!(peers, "cluster_formation.classic_config.nodes.{number} = {name}:{port}");
         }
         let _ = writeln!(peers, "shovel.enabled = {0}\nfederation.enabled = {0}", self.shovels);
-        let _ = writeln!(peers, "queue_leader_return.enabled = {}", self.returning_leaders);
-        if !self.default_replicas {
-            peers.push_str("classic_queue.default_replicas = 1\n");
-        }
-        // PBKDF2 is slow in an unoptimised build, and RabbitMQ's side of a comparison cannot read it.
-        let _ = writeln!(peers, "password_hashing_module = rabbit_password_hashing_sha256");
         let library = self.faulty_disks.then(|| disk::compile_preload("src/faults/disk.c", directory.path()));
         let secret = format!("secret-of-{}", directory.path().display());
         let nodes: Vec<Node> = names
@@ -132,8 +125,6 @@ impl Setup {
                 let http = http_ports.as_ref().map_or("none".to_owned(), |ports| ports.amqp(index).to_string());
                 let configuration =
                     format!("management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {http}\n{configuration}");
-                // Tests write on one node and read on another, which a busy machine delays beyond the default.
-                let configuration = format!("metadata_store.visibility_wait = 1000\n{configuration}");
                 let home = directory.path().join(format!("w{}", index + 1));
                 let mut node = Node::lay_out(name, (amqp, peer), home, &configuration, &secret, &binary)
                     .expect("a node's folder can be laid out");

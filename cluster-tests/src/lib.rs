@@ -14,6 +14,7 @@
 pub mod amqp;
 mod cluster;
 mod disk;
+mod host;
 pub mod keeper;
 mod load;
 mod netns;
@@ -27,6 +28,7 @@ pub mod table_files;
 
 pub use cluster::{Cluster, Setup, tested_binary, warren_binary};
 pub use disk::{DiskFault, compile_preload};
+pub use host::Host;
 pub use load::Load;
 pub use netns::{can_isolate, isolated};
 pub use node::{Node, Stop};

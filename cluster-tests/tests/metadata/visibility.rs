@@ -141,7 +141,6 @@ fn every_protocol_waits_for_the_routes_of_a_node_that_is_behind() {
     let mut cluster = Setup::new().tested().http().shovels().lay_out(3);
     let claim = PortBlock::new();
     for index in 0..3 {
-        cluster[index].configure(|text| text.replace("metadata_store.visibility_wait = 1000\n", ""));
         cluster[index].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", claim.amqp(index)));
         cluster[index].configure(|text| format!("{text}stomp.listeners.tcp.1 = 127.0.0.1:{}\n", claim.peer(index)));
     }

@@ -56,7 +56,7 @@ fn receipted_messages_survive_a_killed_node() {
 
 #[test]
 fn abandoned_subscriptions_are_reported_before_the_disk_is_full() {
-    let (cluster, ports) = start(Setup::new().own_disks(512).default_replicas(), 3, "");
+    let (cluster, ports) = start(Setup::new().own_disks(512), 3, "");
     pass_on(&cluster, &ports, 3, "abandoned", &Value::Null);
     assert!(cluster[0].log().contains("durable STOMP subscriptions without a subscriber are filling this node"));
 }

@@ -25,7 +25,7 @@ fn await_leaders(cluster: &Cluster, expected: &[usize]) {
 
 #[test]
 fn leaders_return_to_where_they_were_placed() {
-    let mut cluster = Setup::new().http().returning_leaders().line("queue_leader_return.delay = 500").start(3);
+    let mut cluster = Setup::new().http().line("queue_leader_return.delay = 500").start(3);
     for queue in QUEUES {
         declare(&cluster, 2, queue, if queue == "q5" { "stream" } else { "quorum" });
     }

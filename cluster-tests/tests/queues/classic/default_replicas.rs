@@ -34,7 +34,7 @@ fn findings(node: &Node) -> String {
 #[test]
 fn a_durable_queue_outlasts_its_disk_and_still_looks_like_a_classic_queue() {
     let denied = "deprecated_features.permit.classic_queue_mirroring = false";
-    let mut cluster = Setup::new().default_replicas().line(denied).start(3);
+    let mut cluster = Setup::new().line(denied).start(3);
     let client = Client::of(&cluster[0]);
     client.declare("plain", &[]);
     client.declare("typed", &[("x-queue-type", text("classic"))]);
@@ -73,13 +73,13 @@ fn a_durable_queue_outlasts_its_disk_and_still_looks_like_a_classic_queue() {
 
 #[test]
 fn every_argument_of_a_classic_queue_works_with_the_default_replicas() {
-    let cluster = Setup::new().default_replicas().start(3);
+    let cluster = Setup::new().start(3);
     Program::python("queues/classic_arguments.py").arg("--ports", cluster.ports()).pass();
 }
 
 #[test]
 fn the_third_node_converts_the_queues_whose_owner_chose_nothing_else() {
-    let mut cluster = Setup::new().default_replicas().lay_out_with_one_to_come(2);
+    let mut cluster = Setup::new().lay_out_with_one_to_come(2);
     cluster[1].configure(|text| text + "classic_queue.default_replicas = 1\n");
     cluster.start_first(2);
     let client = Client::of(&cluster[0]);
@@ -109,7 +109,7 @@ fn the_third_node_converts_the_queues_whose_owner_chose_nothing_else() {
 
 #[test]
 fn existing_queues_are_named_until_the_flag_and_room_allow_their_conversion() {
-    let mut cluster = Setup::new().default_replicas().line("feature_flags.forced_on_init = -warren_0.10.0").lay_out(3);
+    let mut cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.10.0").lay_out(3);
     cluster[1].configure(|text| text + "classic_queue.default_replicas = 1\n");
     cluster.start_all();
     let client = Client::of(&cluster[0]);
@@ -139,7 +139,7 @@ fn existing_queues_are_named_until_the_flag_and_room_allow_their_conversion() {
 
 #[test]
 fn a_decommission_moves_the_replicas_and_takes_none_away_unasked() {
-    let mut cluster = Setup::new().default_replicas().lay_out_with_one_to_come(3);
+    let mut cluster = Setup::new().lay_out_with_one_to_come(3);
     cluster.start_first(3);
     let client = Client::of(&cluster[0]);
     client.declare("jobs", &[]);
@@ -161,7 +161,7 @@ fn a_decommission_moves_the_replicas_and_takes_none_away_unasked() {
 #[test]
 fn a_standby_of_one_node_takes_the_queue_over_and_can_give_it_back() {
     let [east, west] =
-        [("east", 3), ("west", 1)].map(|(name, count)| Setup::new().default_replicas().named(name).http().start(count));
+        [("east", 3), ("west", 1)].map(|(name, count)| Setup::new().named(name).http().start(count));
     let standby = |node: &Node, arguments: &[&str]| {
         let output = node.command().args(["standby", "-n", node.name()]).args(arguments).output().unwrap();
         assert!(output.status.success(), "{output:?}");
