@@ -58,6 +58,18 @@ impl PasswordHash {
         PasswordHash { algorithm, bytes: [&salt[..], &key[..]].concat() }
     }
 
+    /// Whether it is the hash of `password`. PBKDF2 blocks the thread, so a node calls [`Passwords::verify`].
+    pub fn is_of(&self, password: &[u8]) -> bool {
+        if self.algorithm != PBKDF2 {
+            let mut user = User::default();
+            self.give_to(&mut user);
+            return user.verify(password);
+        }
+        self.bytes.split_at_checked(SALT_BYTES).is_some_and(|(salt, key)| {
+            key.len() == KEY_BYTES && pbkdf2::verify(PBKDF2_HMAC_SHA256, ROUNDS, salt, password, key).is_ok()
+        })
+    }
+
     /// Makes it the user's password.
     pub fn give_to(&self, user: &mut User) {
         user.hashing_algorithm = self.algorithm;
@@ -123,13 +135,12 @@ impl Passwords {
             return is_right;
         }
 
-        let stored = user.password_hash.clone();
+        let stored = PasswordHash { algorithm: PBKDF2, bytes: user.password_hash.clone() };
         let password = password.to_vec();
         let outcomes = Arc::clone(&self.outcomes);
         // The thread stores the outcome, so that a client which gave up meanwhile finds it at its next attempt.
         let check = move || {
-            let (salt, expected) = stored.split_at(SALT_BYTES);
-            let is_right = pbkdf2::verify(PBKDF2_HMAC_SHA256, ROUNDS, salt, &password, expected).is_ok();
+            let is_right = stored.is_of(&password);
             outcomes.lock().insert(key, is_right);
             is_right
         };

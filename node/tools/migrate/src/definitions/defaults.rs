@@ -4,14 +4,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use warren_metastore::projections::Policies;
-use warren_metastore::records::{ApplyTo, HashingAlgorithm, MqttSession, Policy, QueueKind, User};
+use warren_metastore::records::{ApplyTo, HashingAlgorithm, MqttSession, Policy, QueueKind};
 
 use super::normalize::OPERATOR_POLICY;
-use super::{Definitions, Kind};
+use super::{Definitions, Kind, password_hash};
 use crate::api::{SHOVEL, text};
 use crate::report::some_of;
 
@@ -200,7 +198,5 @@ fn selected(candidates: impl IntoIterator<Item = (Difference, bool)>) -> Vec<Dif
 
 /// A PBKDF2 hash never matches: checking one for each user would be too slow.
 fn has_guest_password(user: &Value) -> bool {
-    let Some(hashing_algorithm) = HashingAlgorithm::from_name(text(user, "hashing_algorithm")) else { return false };
-    let password_hash = STANDARD.decode(text(user, "password_hash")).unwrap_or_default();
-    User { password_hash, hashing_algorithm, ..User::default() }.verify(b"guest")
+    password_hash(user).is_some_and(|hash| hash.algorithm != HashingAlgorithm::PBKDF2_SHA256 && hash.is_of(b"guest"))
 }

@@ -7,10 +7,12 @@ mod key;
 mod mirroring;
 pub mod normalize;
 mod obfuscate;
+mod passwords;
 mod transform;
 
 pub use key::{Key, Kind};
 pub use obfuscate::obfuscate;
+pub use passwords::password_hash;
 pub use transform::Transform;
 
 /// Objects, each after those it depends on. A value is a JSON object with the fields that are not in the key.

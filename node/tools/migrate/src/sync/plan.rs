@@ -1,11 +1,8 @@
 //! Decides which of the source's objects to write. Objects that match are never written again.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
-use crate::definitions::{Definitions, Key, Kind, diff};
+use crate::definitions::{Definitions, Key, Kind, diff, password_hash};
 use crate::error::{Error, Result};
 use crate::report::Report;
 
@@ -70,7 +67,9 @@ fn is_factory_default(key: &Key, body: &Value) -> bool {
     let fields = key.fields();
     match (key.kind, fields["name"].as_str()) {
         (Kind::User, Some("guest")) => {
-            body["tags"] == json!(["administrator"]) && body["limits"] == json!({}) && has_password(body, "guest")
+            body["tags"] == json!(["administrator"])
+                && body["limits"] == json!({})
+                && password_hash(body).is_some_and(|hash| hash.is_of(b"guest"))
         }
         (Kind::Vhost, Some("/")) => *body == json!({"description": "", "tags": []}),
         (Kind::Permission, _) => {
@@ -82,8 +81,26 @@ fn is_factory_default(key: &Key, body: &Value) -> bool {
     }
 }
 
-fn has_password(user: &Value, password: &str) -> bool {
-    let hash = STANDARD.decode(user["password_hash"].as_str().unwrap_or_default()).unwrap_or_default();
-    hash.split_at_checked(4)
-        .is_some_and(|(salt, digest)| Sha256::digest([salt, password.as_bytes()].concat())[..] == *digest)
+#[cfg(test)]
+mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    use warren_auth::PasswordHash;
+    use warren_metastore::records::HashingAlgorithm;
+
+    use super::*;
+
+    #[test]
+    fn a_guest_is_replaceable_with_any_hash_of_its_first_password_and_with_no_other() {
+        let key = Key::of(Kind::User, &json!({"name": "guest"}));
+        for &algorithm in HashingAlgorithm::KNOWN {
+            let is_replaceable = |password: &str| {
+                let hash = STANDARD.encode(PasswordHash::compute(algorithm, password.as_bytes()).bytes);
+                let mut guest = json!({"tags": ["administrator"], "limits": {}, "password_hash": hash});
+                guest["hashing_algorithm"] = algorithm.name().into();
+                is_factory_default(&key, &guest)
+            };
+            assert_eq!(["guest", "changed"].map(is_replaceable), [true, false], "{algorithm:?}");
+        }
+    }
 }
