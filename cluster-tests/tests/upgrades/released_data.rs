@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use warren_cluster_tests::{Cluster, Node, Program, Pytest, Setup, Stop, isolated, wait_for};
+use warren_cluster_tests::{Cluster, Host, Node, Program, Pytest, Setup, Stop, isolated, wait_for};
 
 /// The peer ports stored in the fixture.
 const PEER_PORTS: [u16; 3] = [25672, 25772, 25872];
@@ -21,6 +21,12 @@ const RELEASE_0_7: &str = "7eb3187";
 const RELEASE_0_8: &str = "ec2f264";
 const RELEASE_0_9: &str = "e130b6d";
 const RELEASE_0_9_ON_LEGACY_STORE: &str = "e130b6d-legacy";
+const RELEASE_0_10: &str = "3db768a";
+const RELEASE_0_10_WITH_DEFAULTS: &str = "3db768a-defaults";
+
+/// The only one of the fixtures' listings that shows whether a classic queue has replicas.
+const MIRRORED_LISTING: &str =
+    "list_queues -p depot name type durable arguments mirrored paused protected_from_deletion";
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -49,9 +55,25 @@ fn unpack(release: &str, setup: Setup) -> Cluster {
     cluster
 }
 
-fn check_listings(release: &str, cluster: &Cluster) {
-    let listings: BTreeMap<String, Vec<String>> =
+/// What a row of [`MIRRORED_LISTING`] becomes when durable classic queues get their default replicas.
+fn with_default_replicas(row: &str) -> String {
+    let mut columns: Vec<&str> = row.split('\t').collect();
+    if let [_name, "classic", "true", _arguments, mirrored, ..] = &mut columns[..] {
+        *mirrored = "true";
+    }
+    columns.join("\t")
+}
+
+/// Compares the fixture's listings. `host` is where its classic queues without a policy must be by now.
+fn check_listings(release: &str, host: Host, cluster: &Cluster) {
+    let mut listings: BTreeMap<String, Vec<String>> =
         serde_json::from_slice(&std::fs::read(fixture(release, "listings.json")).unwrap()).unwrap();
+    if host == Host::Group
+        && let Some(rows) = listings.get_mut(MIRRORED_LISTING)
+    {
+        rows.iter_mut().for_each(|row| *row = with_default_replicas(row));
+    }
+
     for node in cluster.iter() {
         for (command, expected) in &listings {
             let arguments: Vec<&str> = ["-q"].into_iter().chain(command.split(' ')).collect();
@@ -67,14 +89,32 @@ fn check_listings(release: &str, cluster: &Cluster) {
     }
 }
 
-/// The running nodes must enable the flags of 0.1 to 0.9 by themselves, and leave the way back to 0.9 open.
-fn check_flags(cluster: &Cluster) {
+/// The running nodes must enable the flags of 0.1 to 0.9 by themselves. They must keep the flag of 0.10 as the fixture
+/// has it, which leaves the way back to 0.9 open.
+fn check_flags(release: &str, cluster: &Cluster) {
     for node in cluster.iter().filter(|node| node.pid().is_some()) {
         let flags = wait_for("the required feature flags", SOON, || {
             let flags = node.ctl_ok(&["-q", "list_feature_flags"]);
             (1..=9).all(|minor| flags.contains(&format!("warren_0.{minor}.0\tenabled"))).then_some(flags)
         });
-        assert!(!flags.contains("warren_0.10.0\tenabled"), "{flags}");
+        assert_eq!(flags.contains("warren_0.10.0\tenabled"), release.starts_with(RELEASE_0_10), "{flags}");
+    }
+}
+
+/// Enables all feature flags, and waits until the durable classic queues have got their default replicas.
+fn enable_all(node: &Node) {
+    node.ctl_ok(&["enable_feature_flag", "all"]);
+    for vhost in node.ctl_rows(&["list_vhosts"]).unwrap() {
+        let vhost = vhost["name"].as_str().unwrap();
+        wait_for(&format!("the default replicas in {vhost}"), SOON, || {
+            let columns = ["name", "type", "durable", "auto_delete", "members"];
+            let mut rows = node.ctl_rows(&[&["list_queues", "-p", vhost], &columns[..]].concat())?;
+            rows.retain(|row| row["type"] == "classic" && row["durable"] == true && row["auto_delete"] == false);
+            // The queues of MQTT sessions stay on their node.
+            rows.retain(|row| !row["name"].as_str().unwrap().starts_with("mqtt-subscription-"));
+            rows.retain(|row| row["members"].as_array().is_none_or(|members| members.len() < 3));
+            rows.is_empty().then_some(())
+        });
     }
 }
 
@@ -101,17 +141,17 @@ fn data_of_0_1_is_whole_before_and_after_all_feature_flags_are_enabled() {
     isolated(|| {
         let mut cluster = unpack(RELEASE_0_1, Setup::new());
         cluster.start_all();
-        check_flags(&cluster);
-        check_listings(RELEASE_0_1, &cluster);
+        check_flags(RELEASE_0_1, &cluster);
+        check_listings(RELEASE_0_1, Host::Local, &cluster);
         check_first_release(&cluster, 1);
 
-        cluster[0].ctl_ok(&["enable_feature_flag", "all"]);
+        enable_all(&cluster[0]);
         cluster.kill_all();
         cluster.start_all();
         for node in cluster.iter() {
             assert!(node.ctl_ok(&["-q", "list_feature_flags"]).contains("warren_0.10.0\tenabled"));
         }
-        check_listings(RELEASE_0_1, &cluster);
+        check_listings(RELEASE_0_1, Host::Group, &cluster);
         check_first_release(&cluster, 600);
     });
 }
@@ -121,14 +161,14 @@ fn data_of_0_1_is_served_by_two_of_its_three_nodes() {
     isolated(|| {
         let mut cluster = unpack(RELEASE_0_1, Setup::new());
         cluster.start_first(2);
-        check_flags(&cluster);
+        check_flags(RELEASE_0_1, &cluster);
         check_first_release(&cluster, 1);
         await_raised_version(&cluster[0], "orders", 2);
 
         cluster.restart(2);
-        check_flags(&cluster);
+        check_flags(RELEASE_0_1, &cluster);
         await_raised_version(&cluster[0], "orders", 3);
-        check_listings(RELEASE_0_1, &cluster);
+        check_listings(RELEASE_0_1, Host::Local, &cluster);
 
         // The late node is now part of the majority.
         cluster[1].stop(Stop::Kill);
@@ -137,6 +177,7 @@ fn data_of_0_1_is_served_by_two_of_its_three_nodes() {
 }
 
 fn setup() -> Setup {
+    // The fixtures' MQTT sessions have been away ever since they were written.
     Setup::new().http().shovels().line("mqtt.max_session_expiry_interval_seconds = infinity")
 }
 
@@ -155,8 +196,8 @@ fn use_default_ports(cluster: &Cluster) {
 }
 
 /// This consumes messages, so each check starts from a fresh copy.
-fn check_contents(release: &str, source: &str, cluster: &Cluster) {
-    check_listings(release, cluster);
+fn check_contents(release: &str, source: &str, host: Host, cluster: &Cluster) {
+    check_listings(release, host, cluster);
     let modules = match release {
         RELEASE_0_2 => "shop",
         RELEASE_0_3 => "shop,depot",
@@ -167,6 +208,7 @@ fn check_contents(release: &str, source: &str, cluster: &Cluster) {
         RELEASE_0_8 => "shop,depot,yard,job_queues,moved,results,changed",
         // Only the cases of the parts that this fixture has are named so.
         RELEASE_0_9_ON_LEGACY_STORE => "shop:keep",
+        RELEASE_0_10_WITH_DEFAULTS => "defaults",
         _ => "shop,depot,yard,job_queues,moved,results,changed,deferred,position",
     };
     pass(release, source, cluster, modules);
@@ -190,118 +232,151 @@ fn lay_out(release: &str) -> Cluster {
     cluster
 }
 
-fn check_data(release: &str, prepare: fn(&mut Cluster)) {
+fn open(release: &str) -> Cluster {
     let mut cluster = lay_out(release);
     cluster.start_all();
-    check_flags(&cluster);
-    prepare(&mut cluster);
-    check_contents(release, "data", &cluster);
+    check_flags(release, &cluster);
+    cluster
 }
 
-fn enable_all_and_restart(cluster: &mut Cluster) {
-    cluster[0].ctl_ok(&["enable_feature_flag", "all"]);
+/// Checks the data as the nodes have opened it, which converts no queue.
+fn check_data(release: &str) {
+    check_contents(release, "data", Host::Local, &open(release));
+}
+
+/// Checks the data once all feature flags are enabled, the classic queues are converted and each node has restarted.
+fn check_upgraded_data(release: &str, mut cluster: Cluster) {
+    enable_all(&cluster[0]);
     for index in 0..3 {
         assert!(cluster[index].stop(Stop::Terminate).success());
         cluster.restart(index);
     }
+    check_contents(release, "data", Host::Group, &cluster);
 }
 
 #[test]
 fn data_of_0_2_is_whole() {
-    isolated(|| check_data(RELEASE_0_2, |_| {}));
+    isolated(|| check_data(RELEASE_0_2));
 }
 
 #[test]
 fn data_of_0_2_is_whole_after_all_feature_flags_are_enabled() {
-    isolated(|| check_data(RELEASE_0_2, enable_all_and_restart));
+    isolated(|| check_upgraded_data(RELEASE_0_2, open(RELEASE_0_2)));
 }
 
 #[test]
 fn data_of_0_3_is_whole() {
-    isolated(|| check_data(RELEASE_0_3, |_| {}));
+    isolated(|| check_data(RELEASE_0_3));
 }
 
 #[test]
 fn data_of_0_3_is_whole_after_all_feature_flags_are_enabled() {
-    isolated(|| check_data(RELEASE_0_3, enable_all_and_restart));
+    isolated(|| check_upgraded_data(RELEASE_0_3, open(RELEASE_0_3)));
 }
 
 #[test]
 fn data_of_0_4_is_whole() {
-    isolated(|| check_data(RELEASE_0_4, |_| {}));
+    isolated(|| check_data(RELEASE_0_4));
 }
 
 #[test]
 fn data_of_0_4_is_whole_after_all_feature_flags_are_enabled() {
-    isolated(|| check_data(RELEASE_0_4, enable_all_and_restart));
+    isolated(|| check_upgraded_data(RELEASE_0_4, open(RELEASE_0_4)));
 }
 
 #[test]
 fn data_of_0_5_is_whole() {
-    isolated(|| check_data(RELEASE_0_5, |_| {}));
+    isolated(|| check_data(RELEASE_0_5));
 }
 
 #[test]
 fn data_of_0_5_is_whole_after_all_feature_flags_are_enabled() {
-    isolated(|| check_data(RELEASE_0_5, enable_all_and_restart));
+    isolated(|| check_upgraded_data(RELEASE_0_5, open(RELEASE_0_5)));
 }
 
 #[test]
 fn data_of_0_6_is_whole() {
-    isolated(|| check_data(RELEASE_0_6, |_| {}));
+    isolated(|| check_data(RELEASE_0_6));
 }
 
 #[test]
 fn data_of_0_6_is_whole_after_all_feature_flags_are_enabled() {
-    isolated(|| check_data(RELEASE_0_6, enable_all_and_restart));
+    isolated(|| check_upgraded_data(RELEASE_0_6, open(RELEASE_0_6)));
 }
 
 #[test]
 fn data_of_0_7_is_whole() {
-    isolated(|| check_data(RELEASE_0_7, |_| {}));
+    isolated(|| check_data(RELEASE_0_7));
 }
 
 #[test]
 fn data_of_0_7_is_whole_after_all_feature_flags_are_enabled() {
-    isolated(|| check_data(RELEASE_0_7, enable_all_and_restart));
+    isolated(|| check_upgraded_data(RELEASE_0_7, open(RELEASE_0_7)));
 }
 
 #[test]
 fn data_of_0_8_is_whole() {
-    isolated(|| check_data(RELEASE_0_8, |_| {}));
+    isolated(|| check_data(RELEASE_0_8));
 }
 
 #[test]
 fn data_of_0_8_is_whole_after_all_feature_flags_are_enabled() {
-    isolated(|| check_data(RELEASE_0_8, enable_all_and_restart));
+    isolated(|| check_upgraded_data(RELEASE_0_8, open(RELEASE_0_8)));
 }
 
 #[test]
 fn data_of_0_9_is_whole() {
-    isolated(|| check_data(RELEASE_0_9, |_| {}));
+    isolated(|| check_data(RELEASE_0_9));
 }
 
 #[test]
 fn data_of_0_9_is_whole_after_all_feature_flags_are_enabled() {
-    isolated(|| check_data(RELEASE_0_9, enable_all_and_restart));
+    isolated(|| check_upgraded_data(RELEASE_0_9, open(RELEASE_0_9)));
 }
 
 #[test]
 fn data_of_0_9_on_the_legacy_store_is_whole() {
     isolated(|| {
-        check_data(RELEASE_0_9_ON_LEGACY_STORE, |cluster| {
-            assert!(cluster[0].ctl_ok(&["-q", "list_feature_flags"]).contains("khepri_db\tdisabled"));
-        });
+        let cluster = open(RELEASE_0_9_ON_LEGACY_STORE);
+        assert!(cluster[0].ctl_ok(&["-q", "list_feature_flags"]).contains("khepri_db\tdisabled"));
+        check_contents(RELEASE_0_9_ON_LEGACY_STORE, "data", Host::Local, &cluster);
     });
 }
 
 #[test]
 fn data_of_0_9_on_the_legacy_store_is_whole_after_its_migration() {
     isolated(|| {
-        check_data(RELEASE_0_9_ON_LEGACY_STORE, |cluster| {
-            cluster[0].ctl_ok(&["enable_feature_flag", "khepri_db"]);
-            enable_all_and_restart(cluster);
-        });
+        let cluster = open(RELEASE_0_9_ON_LEGACY_STORE);
+        cluster[0].ctl_ok(&["enable_feature_flag", "khepri_db"]);
+        check_upgraded_data(RELEASE_0_9_ON_LEGACY_STORE, cluster);
+    });
+}
+
+#[test]
+fn data_of_0_10_is_whole() {
+    isolated(|| {
+        let cluster = open(RELEASE_0_10);
+        check_contents(RELEASE_0_10, "data", Host::Local, &cluster);
+        // A queue keeps the number of replicas that it was declared with.
+        assert_replicas(&cluster[0], &[("jobs", 1), ("copy", 1), ("mail", 1)]);
+    });
+}
+
+/// Checks how many replicas these queues of the virtual host `shop` have.
+fn assert_replicas(node: &Node, expected: &[(&str, usize)]) {
+    let rows = wait_for("the queues", SOON, || node.ctl_rows(&["list_queues", "-p", "shop", "name", "members"]));
+    for (queue, replicas) in expected {
+        let row = rows.iter().find(|row| row["name"] == *queue).unwrap();
+        assert_eq!(row["members"].as_array().map(Vec::len), Some(*replicas), "{row}");
+    }
+}
+
+#[test]
+fn data_of_0_10_with_default_settings_is_whole() {
+    isolated(|| {
+        let cluster = open(RELEASE_0_10_WITH_DEFAULTS);
+        check_contents(RELEASE_0_10_WITH_DEFAULTS, "data", Host::Group, &cluster);
+        assert_replicas(&cluster[0], &[("tasks", 3), ("twin", 3), ("single", 1)]);
     });
 }
 
@@ -310,14 +385,14 @@ fn waiting_dead_letters_of_0_4_are_passed_on_by_two_of_three_nodes() {
     isolated(|| {
         let mut cluster = lay_out(RELEASE_0_4);
         cluster.start_first(2);
-        check_flags(&cluster);
+        check_flags(RELEASE_0_4, &cluster);
         pass(RELEASE_0_4, "data", &cluster, "yard:their_obstacle_goes");
         for queue in ["refused", "unrouted"] {
             await_raised_version(&cluster[0], queue, 2);
         }
 
         cluster.restart(2);
-        check_flags(&cluster);
+        check_flags(RELEASE_0_4, &cluster);
         pass(RELEASE_0_4, "data", &cluster, "yard:a_node_that_was_down");
     });
 }
@@ -333,7 +408,8 @@ fn check_backup(release: &str, status: i32, line: &str) {
     let output = restore.output().unwrap();
     let printed = [output.stdout.as_slice(), &output.stderr].concat();
     assert!(output.status.code() == Some(status) && String::from_utf8_lossy(&printed).contains(line), "{output:?}");
-    check_contents(release, "backup", &cluster);
+    // A restore declares the queues anew, and so gives them the default replicas.
+    check_contents(release, "backup", Host::Group, &cluster);
 }
 
 #[test]
@@ -372,9 +448,14 @@ fn a_backup_of_0_9_is_restored_whole() {
     isolated(|| check_backup(RELEASE_0_9, 1, "13 dead letters had not reached their targets"));
 }
 
+#[test]
+fn a_backup_of_0_10_is_restored_whole() {
+    isolated(|| check_backup(RELEASE_0_10, 1, "13 dead letters had not reached their targets"));
+}
+
 /// Starts one of the standby fixture's two clusters, whose ports are the default ones plus `offset`.
 fn start_site(release: &str, site: &str, offset: u16) -> Cluster {
-    let mut cluster = Setup::new().http().line("standby.replication.operating_mode = upstream").lay_out(1);
+    let mut cluster = Setup::new().http().lay_out(1);
     let ports = [(cluster[0].peer_address().port(), PEER_PORTS[0] + offset), (cluster.http_port(0), 15672 + offset)];
     for (drawn, stored) in ports {
         cluster[0].configure(|text| text.replace(&format!("{drawn}\n"), &format!("{stored}\n")));
@@ -464,4 +545,14 @@ fn a_standby_of_0_9_is_promoted_alone() {
 #[test]
 fn a_standby_of_0_9_goes_on_following() {
     isolated(|| check_standby_follows(RELEASE_0_9));
+}
+
+#[test]
+fn a_standby_of_0_10_is_promoted_alone() {
+    isolated(|| check_standby_alone(RELEASE_0_10));
+}
+
+#[test]
+fn a_standby_of_0_10_goes_on_following() {
+    isolated(|| check_standby_follows(RELEASE_0_10));
 }
