@@ -28,7 +28,7 @@ use crate::history::Record;
 use crate::options::{Expect, Options};
 use crate::overview::Overview;
 use crate::run::warm_up;
-use crate::workload::{QUEUE_PREFIX, QUEUE_THREE};
+use crate::workload::{QUEUE_PREFIX, QUEUE_THREE, REPLICAS};
 
 /// Words in a node's log that must not be there.
 const ALARMS: [&str; 4] = ["panicked at", "PANIC", "assertion", "FATAL"];
@@ -393,9 +393,23 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
             ("late-answers", single_active_rules::late_settlements(records)),
         ]),
         "log" => vec![("offsets", crate::check::log::check(records)), failovers(false)],
-        // A classic queue is unavailable while its node is down, and a crash may bring acknowledged messages back.
-        // Stored histories of 0.9 also have the workload `classic-fsync`.
-        "classic" | "classic-fsync" | "backlog" => vec![("total-queue", queue_records::total_queue(records, faults))],
+        "classic" if let Some(replicas) = classic_replicas(records) => {
+            // The order of single gets is not judged, and the backlog may be drained with those alone.
+            let consumed: Vec<&Record> = records.iter().copied().filter(|record| record.value["queue"] == 0).collect();
+            let queues = Queues { replicas, may_refuse: false };
+            vec![
+                ("total-queue", queue_records::total_queue(records, faults)),
+                ("redelivery", queue_records::redelivery(records, faults)),
+                ("order", queue_records::order(&consumed, faults)),
+                ("repeats", repeats::check(records, replicas, conditions)),
+                ("availability", availability::failovers(records, queues, conditions, faults)),
+            ]
+        }
+        // A classic queue with one copy is unavailable while its node is down, and a crash may bring acknowledged
+        // messages back. Stored histories of 0.9 also have the workload `classic-fsync`.
+        "classic" | "classic-local" | "classic-fsync" | "backlog" => {
+            vec![("total-queue", queue_records::total_queue(records, faults))]
+        }
         "atomic-commit" | "plain-commit" => vec![("commits", commits::check(records)), failovers(false)],
         "shovel" => vec![("shovel", crate::check::shovel::check(records)), failovers(false)],
         "dead-letter" | "dead-letter-default" => dead_letters(Strategy::AtLeastOnce),
@@ -419,6 +433,13 @@ fn of_workload(workload: &str, records: &[&Record], run: &Run<'_>) -> Vec<(&'sta
         }
         _ => vec![("checker", without_checker(workload))],
     }
+}
+
+/// How many replicas the queues of the workload `classic` have. `None` if they have one copy, or the history is of an
+/// earlier release and does not say.
+fn classic_replicas(records: &[&Record]) -> Option<usize> {
+    let count = records.iter().find(|record| record.f == REPLICAS)?.value["count"].as_u64()?;
+    (count > 1).then_some(count as usize)
 }
 
 /// Writes are linearizable however reads are made; reads that are local have rules of their own.

@@ -83,12 +83,9 @@ const CI: &[(&str, &str)] = &[
     ),
     ("--workload queue,meta-set,members --nemesis partition-random-node --rate 10 --time-limit 50", LONG_CUTS),
     ("--workload migrate,meta-set,queue --nemesis kill --rate 10 --time-limit 30", OFTEN),
-    ("--workload classic --nemesis kill-all --rate 20 --time-limit 20 --calm 0", OFTEN),
-    (
-        "--workload classic --nemesis kill,wipe --node-setting classic_queue.default_replicas=3 --rate 20 --time-limit 30 --calm 0",
-        IN_TURNS,
-    ),
-    ("--workload classic --nemesis power-loss-all --rate 20 --time-limit 20 --calm 0", OFTEN),
+    ("--workload classic,classic-local --nemesis kill-all --rate 20 --time-limit 20 --calm 0", OFTEN),
+    ("--workload classic --nemesis kill,wipe --rate 20 --time-limit 30 --calm 0", IN_TURNS),
+    ("--workload classic,classic-local --nemesis power-loss-all --rate 20 --time-limit 20 --calm 0", OFTEN),
     (
         "--workload queue-order,register-local,unique-create,meta-refs,flag-enable --nemesis kill --rate 10 --pipeline 8 --time-limit 30",
         OFTEN,
@@ -181,10 +178,11 @@ const CONTROLS: &[(&str, &str, &str)] = &[
          --time-limit 40",
         LONG_CUTS,
     ),
+    // A replicated queue syncs whatever this setting says.
     (
         "classic-no-fsync",
-        "--workload classic --nemesis power-loss-all --node-setting classic_queue.fsync=false --expect invalid:total-queue \
-         --rate 20 --time-limit 20 --calm 0",
+        "--workload classic-local --nemesis power-loss-all --node-setting classic_queue.fsync=false \
+         --expect invalid:total-queue --rate 20 --time-limit 20 --calm 0",
         OFTEN,
     ),
     (
@@ -222,7 +220,8 @@ const NIGHTLY: &[(&str, &str, &str)] = &[
     ("dead-letter", "clock", ""),
     ("dead-letter-once", "kill", ""),
     ("dead-letter-default", "kill", ""),
-    ("classic", "kill,power-loss", ""),
+    ("classic,classic-local", "kill,power-loss", ""),
+    ("classic", "pause,partition-leader", ""),
     ("log", "kill,power-loss", ""),
     ("sac", "clock", ""),
     ("sac", "kill,partition-random-node", ""),
@@ -281,8 +280,8 @@ pub fn runs(set: Set, bin: &Path, store: &Path, seed: u64) -> Vec<Options> {
         }
         Set::Nightly => {
             for (workload, nemesis, options) in NIGHTLY {
-                // The mix wipes and removes nodes, which an unreplicated queue does not survive. A migration needs
-                // all nodes.
+                // The mix wipes nodes, which a classic queue with one copy does not survive. It also adds and removes
+                // replicas, which Warren undoes for a replicated one. A migration needs all nodes.
                 let mix = (!workload.starts_with("classic") && !workload.starts_with("migrate")).then_some("all");
                 for nemesis in std::iter::once(*nemesis).chain(mix) {
                     let cuts = if options.contains("--partition-duration") { "" } else { NIGHTLY_CUTS };

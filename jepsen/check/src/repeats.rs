@@ -36,8 +36,10 @@ pub fn check(records: &[&Record], replicas: usize, conditions: &Conditions) -> C
 
     // The latest delivery of each message, unless its consumer has returned it. Consumers record deliveries in their own
     // time, so the latest is the one that was handed out most often before.
+    // A classic queue gives no count, so only its mark tells the first delivery from the later ones.
     let mut holders: BTreeMap<_, &Record> = BTreeMap::new();
-    let count = |record: &Record| number(&record.value, "acquired").unwrap_or(0);
+    let count =
+        |record: &Record| number(&record.value, "acquired").unwrap_or(u64::from(record.value["redelivered"] == true));
     let mut outcome = CheckResult::new();
     for &record in records.iter().filter(|record| record.kind == Kind::Ok) {
         let queue = number(&record.value, "queue").unwrap_or(0);

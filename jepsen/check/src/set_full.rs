@@ -1,8 +1,8 @@
 //! Objects that come and go: what was declared is on every node at the end, what was deleted is on none, and all nodes
 //! list the same.
 //!
-//! A classic queue lives on one node. When that node is taken out of the cluster for good, the queue is deleted with
-//! it.
+//! When a node is taken out of the cluster for good, the classic queues that have their only copy there are deleted with
+//! it. Replicated queues stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,13 @@ use super::faults::{Departure, Faults};
 use super::outcome::{CheckResult, quantiles_ms};
 use super::spans::{Span, number, spans, text, texts};
 use crate::record::{Kind, Record};
+
+/// The `type` of a declared classic queue with one copy.
+pub const LOCAL_CLASSIC: &str = "classic";
+/// The `type` of a declared classic queue that must have replicas.
+pub const REPLICATED_CLASSIC: &str = "replicated-classic";
+/// The `type` of a declared classic queue that has replicas or not, as the run's settings decide.
+pub const CONFIGURED_CLASSIC: &str = "configured-classic";
 
 /// A kind of object and a name.
 type Object<'a> = (&'a str, &'a str);
@@ -94,12 +101,17 @@ fn changes(all: &[Span<'_>], departures: &[Departure]) -> Vec<Change> {
         begin: span.begin(),
         end: span.end(),
     });
-    let is_home = |node: usize| all.iter().any(|span| span.text("type") == "classic" && span.asked.node == Some(node));
-    let departed = departures.iter().filter(|departure| is_home(departure.node)).map(|departure| Change {
-        makes: false,
-        is_certain: departure.end.is_some(),
-        begin: departure.begin,
-        end: departure.end.unwrap_or(u64::MAX),
+    let departed = departures.iter().filter_map(|departure| {
+        let was_declared_there = |queue_type| {
+            all.iter().any(|span| span.text("type") == queue_type && span.asked.node == Some(departure.node))
+        };
+        let is_local = was_declared_there(LOCAL_CLASSIC);
+        (is_local || was_declared_there(CONFIGURED_CLASSIC)).then(|| Change {
+            makes: false,
+            is_certain: is_local && departure.end.is_some(),
+            begin: departure.begin,
+            end: departure.end.unwrap_or(u64::MAX),
+        })
     });
     asked.chain(departed).collect()
 }

@@ -200,11 +200,7 @@ fn configuration(
     settings: &Settings,
 ) -> String {
     let address = network.address(index);
-    let mut text = format!(
-        "listeners.tcp.1 = {address}:{AMQP_PORT}\npeer.ip = {address}\npeer.port = {PEER_PORT}\nloopback_users = none\n"
-    );
-    // An alarm would stop all publishers before a disk is full; runs are to meet that.
-    text.push_str("disk_free_limit.absolute = 0\n");
+    let mut text = format!("listeners.tcp.1 = {address}:{AMQP_PORT}\npeer.ip = {address}\npeer.port = {PEER_PORT}\n");
     if initial_members.len() > 1 {
         text.push_str("cluster_formation.peer_discovery_backend = classic_config\n");
     }

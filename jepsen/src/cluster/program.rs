@@ -1,6 +1,6 @@
 //! The kinds of program that a run can test.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
@@ -21,14 +21,22 @@ pub enum Program {
 }
 
 impl Program {
+    /// Whether a path names RabbitMQ. It is recognised by its files, since its script starts a node whatever the
+    /// arguments are.
+    pub fn is_rabbitmq(path: &Path) -> bool {
+        let is_server =
+            |path: PathBuf| path.ends_with("rabbitmq-server") && path.with_file_name("rabbitmq-env").exists();
+        path.canonicalize().is_ok_and(is_server)
+    }
+
     /// Recognises the program at a path.
     pub fn detect(path: &Path) -> io::Result<Program> {
-        // RabbitMQ is recognised by its files, since its script starts a node whatever the arguments are.
-        let path = path.canonicalize()?;
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name == "rabbitmq-server" && path.with_file_name("rabbitmq-env").exists() {
+        if Program::is_rabbitmq(path) {
             return Ok(Program::RabbitMq);
         }
+
+        let path = path.canonicalize()?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.starts_with("rabbitmq") {
             // Such wrappers change the user, the cookie or the log files to those of the system's own broker.
             return Err(io::Error::other(

@@ -17,7 +17,6 @@ const NO_BUSY_WAIT: &str = "+sbwt none +sbwtdcpu none +sbwtdio none";
 /// Writes a node's configuration and cookie into its directory.
 pub(super) fn lay_out(directory: &Path, members: &[String], settings: &Settings) -> io::Result<()> {
     let mut configuration = fs::File::create(directory.join("rabbitmq.conf"))?;
-    writeln!(configuration, "loopback_users = none\ndisk_free_limit.absolute = 0")?;
     writeln!(configuration, "cluster_formation.peer_discovery_backend = classic_config")?;
     for (number, name) in (1..).zip(members) {
         writeln!(configuration, "cluster_formation.classic_config.nodes.{number} = {name}")?;

@@ -32,10 +32,13 @@ pub(super) async fn members(node: &Node, group: &str) -> io::Result<Vec<Member>>
 /// costs a command, and there may be thousands.
 pub(super) async fn all_members(node: &Node) -> io::Result<Vec<Member>> {
     let mut all = members(node, METADATA).await?;
-    for queue in node.rows("ctl", &["list_queues", "name", "type"], COMMAND_LIMIT).await? {
+    for queue in node.rows("ctl", &["list_queues", "name", "type", "members"], COMMAND_LIMIT).await? {
         let name = text(&queue, "name");
         let is_ours = name.starts_with("jepsen.") || name.starts_with("mqtt-");
-        if is_ours && matches!(text(&queue, "type").as_str(), "quorum" | "stream") {
+        // The classic queues of the metadata's workloads are left out too, since they are many and stay empty.
+        let has_replicas = queue["members"].as_array().is_some_and(|members| members.len() > 1);
+        let is_loaded_classic = name.starts_with("jepsen.classic.") && has_replicas;
+        if is_loaded_classic || is_ours && matches!(text(&queue, "type").as_str(), "quorum" | "stream") {
             all.extend(members(node, &format!("//{name}")).await?);
         }
     }

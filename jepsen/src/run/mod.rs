@@ -196,6 +196,17 @@ fn check_abilities(host: &Host, options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The settings in which the harness itself departs from the defaults, apart from addresses.
+fn harness_settings(plan: &[nemesis::Planned]) -> Vec<String> {
+    // The clients log in as `guest` from outside their node's network namespace.
+    let mut lines = vec!["loopback_users = none".to_owned()];
+    // A run that fills a disk is to meet failing writes, and an alarm would stop all publishers before those.
+    if plan.iter().any(|planned| planned.fault.needs().contains(&Ability::Fill)) {
+        lines.push("disk_free_limit.absolute = 0".to_owned());
+    }
+    lines
+}
+
 async fn on_host(
     options: Options,
     subject: Subject,
@@ -206,25 +217,21 @@ async fn on_host(
     host: &Host,
 ) -> Result<Results, Failure> {
     check_abilities(host, &options)?;
-    let Subject { program, configuration: mut lines, definitions, skipped } = subject;
+    let Subject { program, configuration, definitions, skipped } = subject;
     if program == Program::RabbitMq && host.net == "proxy" {
         return Err(Failure::Lacking("RabbitMQ nodes need network namespaces".to_owned()));
     }
 
-    let written: Vec<&String> = lines.iter().chain(&options.node_setting).collect();
+    let written: Vec<&String> = configuration.iter().chain(&options.node_setting).collect();
     let load = definitions.as_ref().and_then(|definitions| Definitions::new(definitions, &written));
     if let Some(load) = load.filter(|_| program != Program::RabbitMq) {
         workloads.push(Arc::new(load));
     }
     workloads.push(Arc::new(Bystanders::new(options.nodes)));
 
-    // The built-in workloads use classic queues for what lives on one node. With the user's files the nodes keep the
-    // default, so that the report on the user's queues is true of the real cluster.
-    if program != Program::RabbitMq && options.config.is_none() && options.definitions.is_none() {
-        lines.push("classic_queue.default_replicas = 1".to_owned());
-    }
-
     // Later lines win, so a workload gets what it depends on whatever the user's file says.
+    let mut lines = harness_settings(&plan);
+    lines.extend(configuration);
     lines.extend(workloads.iter().flat_map(|workload| workload.settings()).chain(options.node_setting.clone()));
     let has_flags_off = lines.iter().any(|line| line.contains("forced_on_init") && line.contains("-khepri_db"));
     let mut arguments = options.node_option.clone();

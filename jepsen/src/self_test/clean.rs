@@ -10,9 +10,10 @@ use super::Case;
 use super::book::Book;
 use crate::history::{Kind, Record};
 use crate::random::Streams;
+use crate::workload::REPLICAS;
 
 /// The workloads, one for each number of a clean history.
-pub(super) const WORKLOADS: [&str; 26] = [
+pub(super) const WORKLOADS: [&str; 27] = [
     "queue",
     "queue-multi",
     "queue-order",
@@ -36,6 +37,7 @@ pub(super) const WORKLOADS: [&str; 26] = [
     "dead-letter-once",
     "dead-letter-default",
     "classic",
+    "classic-local",
     "log",
     "shovel",
     "mqtt",
@@ -53,7 +55,11 @@ fn history(workload: &'static str, random: &mut ChaCha8Rng) -> Vec<Record> {
     match workload {
         "queue-multi" => queues(&mut book, random, 3, false),
         "sac" => queues(&mut book, random, 1, true),
-        "queue" | "queue-order" | "classic" => queues(&mut book, random, 1, false),
+        "queue" | "queue-order" | "classic-local" => queues(&mut book, random, 1, false),
+        "classic" => {
+            book.client(0, Kind::Ok, REPLICAS, json!({"count": 3}));
+            queues(&mut book, random, 1, false);
+        }
         "dead-letter" | "dead-letter-once" | "dead-letter-default" => dead_letters(&mut book, random),
         "log" => stream(&mut book),
         "shovel" => shovel(&mut book),

@@ -131,7 +131,7 @@ mod tests {
     fn every_mutation_is_caught_by_the_checker_named_and_every_clean_history_is_valid() {
         let report = run();
         assert!(report.is_good(), "{report}");
-        assert!(report.to_string().contains("80 of 80") && report.to_string().contains("26 of 26"));
+        assert!(report.to_string().contains("80 of 80") && report.to_string().contains("27 of 27"));
         let checkers: BTreeSet<&String> = report.mutations.iter().map(|(_, checker)| checker).collect();
         assert!(checkers.len() >= 19, "{checkers:?}");
     }

@@ -86,12 +86,22 @@ pub(super) const ALL: &[Mutation] = mutations! {
     "a dead letter arrives twice with another strategy", &["dead-letter-once", "dead-letter-default"], "dead-letter", copy_dead_letter;
     "one dead letter is lost with another strategy", &["dead-letter-once", "dead-letter-default"], "dead-letter", lose_dead;
     "a dead letter that was given back is lost", &["dead-letter"], "dead-letter", abandon_dead_letter;
-    "a classic queue loses a message", &["classic"], "total-queue", lose;
+    "a classic queue loses a message", &["classic", "classic-local"], "total-queue", lose;
+    "a replicated classic queue changes the order", &["classic"], "order", |all, n| swap_firsts(all, n);
+    "a replicated classic queue repeats without a mark", &["classic"], "redelivery", |all, n| copy_delivery(all, n, |_| {}) && drop_counts(all);
+    "a replicated classic queue takes a message from a consumer that is well", &["classic"], "repeats", |all, n| take_back(all, n) && drop_counts(all);
+    "a replicated classic queue confirms nothing for 7 s", &["classic"], "availability", |all, n| hold_up(all, n, "enqueue");
     "a stream loses its tail", &["log"], "offsets", |all, _| truncate_replay(all);
     "a shovel loses a message", &["shovel"], "shovel", |all, n| remove(all, n, |r| r.f == "dequeue");
     "an MQTT session loses a message", &["mqtt"], "delivery", |all, n| remove(all, n, |r| r.f == "receive");
     "a message with QoS 2 comes twice", &["mqtt"], "delivery", |all, n| repeat(all, n, |r| r.f == "receive" && r.value["qos"] == 2);
 };
+
+/// Makes the deliveries those of a classic queue, which do not say how often their message was handed out.
+fn drop_counts(all: &mut [Record]) -> bool {
+    let deliveries = all.iter_mut().filter(|record| record.f == "dequeue");
+    deliveries.map(|record| record.value["acquired"].take()).count() > 0
+}
 
 fn is_read(record: &Record) -> bool {
     record.f == "read" && record.kind == Kind::Ok

@@ -12,10 +12,10 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::caller::{Caller, Failure};
-use super::{Broken, OperationError, Workload, queues};
+use super::{Broken, OperationError, Workload, hosts, queues};
 use crate::check::neighbours::{LIMIT_NS, ROUND_TRIP, WORKLOAD};
 use crate::client::amqp::{self, Nack, PublishResult, Session, SessionError, Settlement};
-use crate::cluster::{Node, Program};
+use crate::cluster::Node;
 use crate::context::Context;
 use crate::host::NodeIndex;
 
@@ -52,16 +52,8 @@ async fn create_vhost(context: &Context, node: &Node) -> io::Result<()> {
         }
     }
 
-    // Keep each queue on its client's node if the configuration may replicate it.
-    let options = &context.options;
-    let may_replicate = options.config.is_some()
-        || options.definitions.is_some()
-        || options.node_setting.iter().any(|line| line.contains("classic_queue.default_replicas"));
-    if may_replicate && context.cluster.program != Program::RabbitMq {
-        let one_copy = r#"{"ha-mode": "exactly", "ha-params": 1}"#;
-        node.run("ctl", &["set_policy", "-p", VHOST, "one-copy", ".*", one_copy], SET_UP_LIMIT).await?;
-    }
-    Ok(())
+    // A bystander must need no other node, so its queue has no replicas.
+    hosts::keep_on_one_node(node, VHOST, "one-copy", ".*").await
 }
 
 async fn connect(context: &Context, node: NodeIndex) -> Result<Session, SessionError> {

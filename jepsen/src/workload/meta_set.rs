@@ -19,9 +19,11 @@ use tokio::time::sleep;
 
 use super::caller::{Caller, Failure};
 use super::session::{self, Session, texts};
-use super::{Broken, OperationError, Workload};
+use super::{Broken, OperationError, Workload, hosts};
+use crate::check::set_full;
 use crate::context::Context;
 use crate::host::NodeIndex;
+use crate::options::Options;
 use crate::run::stalls::Limit;
 
 const PREFIX: &str = "jepsen.set.";
@@ -32,6 +34,10 @@ const TARGET: &str = "jepsen.set-target";
 const MOST: usize = 3000;
 /// Most quorum queues in a run: each is a group of its own.
 const QUORUM_QUEUES: usize = 40;
+/// Most classic queues with the default replicas in a run, for the same reason. Further ones have one copy.
+const DEFAULT_QUEUES: usize = 100;
+/// Ends the names of the classic queues that a policy keeps on one node.
+const LOCAL_SUFFIX: &str = "-local";
 /// Longest time for the lists of a node.
 const LIST_LIMIT: Duration = Duration::from_secs(10);
 /// How long lists may differ after the recovery gate: what nobody knows of may be carried out until then.
@@ -56,30 +62,70 @@ impl Kind {
     }
 }
 
+/// The kinds of queue, which differ in what becomes of them when their node leaves the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum QueueKind {
+    Quorum,
+    /// A classic queue of a client that asks for nothing.
+    Default,
+    /// A classic queue with one copy. It lives on the node that is asked, and goes with it.
+    Local,
+}
+
 /// Sets of queues, exchanges and bindings.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct MetaSet {
     /// What certainly is there, and nobody is about to delete.
     there: Mutex<Vec<(Kind, String)>>,
     quorum_queues: AtomicUsize,
+    default_queues: AtomicUsize,
+    has_default_replicas: bool,
 }
 
 /// The names that a node lists, by kind, sorted.
 type Lists = BTreeMap<Kind, Vec<String>>;
 
 impl MetaSet {
+    /// An empty set.
+    pub fn new(options: &Options) -> Self {
+        MetaSet {
+            there: Mutex::default(),
+            quorum_queues: AtomicUsize::new(0),
+            default_queues: AtomicUsize::new(0),
+            has_default_replicas: hosts::has_default_replicas(options),
+        }
+    }
+
     fn there(&self) -> std::sync::MutexGuard<'_, Vec<(Kind, String)>> {
         self.there.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn declare(&self, session: &mut Session, name: String) {
-        let kind = Kind::ALL[session.caller.below(3) as usize];
-        let quorum = kind == Kind::Queue && session.caller.below(8) == 0;
-        let quorum = quorum && self.quorum_queues.fetch_add(1, Ordering::Relaxed) < QUORUM_QUEUES;
-        let mut value = json!({"kind": kind.word(), "name": name});
-        if kind == Kind::Queue {
-            value["type"] = json!(if quorum { "quorum" } else { "classic" });
+    fn draw_queue_kind(&self, caller: &mut Caller) -> QueueKind {
+        match caller.below(8) {
+            0 if self.quorum_queues.fetch_add(1, Ordering::Relaxed) < QUORUM_QUEUES => QueueKind::Quorum,
+            1..6 if self.default_queues.fetch_add(1, Ordering::Relaxed) < DEFAULT_QUEUES => QueueKind::Default,
+            _ => QueueKind::Local,
         }
+    }
+
+    async fn declare(&self, session: &mut Session, mut name: String) {
+        let kind = Kind::ALL[session.caller.below(3) as usize];
+        let queue_kind = (kind == Kind::Queue).then(|| self.draw_queue_kind(&mut session.caller));
+        if queue_kind == Some(QueueKind::Local) {
+            name.push_str(LOCAL_SUFFIX);
+        }
+
+        let mut value = json!({"kind": kind.word(), "name": name});
+        if let Some(queue_kind) = queue_kind {
+            value["type"] = json!(match queue_kind {
+                QueueKind::Quorum => "quorum",
+                QueueKind::Default if self.has_default_replicas => set_full::REPLICATED_CLASSIC,
+                QueueKind::Default => set_full::CONFIGURED_CLASSIC,
+                QueueKind::Local => set_full::LOCAL_CLASSIC,
+            });
+        }
+
+        let quorum = queue_kind == Some(QueueKind::Quorum);
         let declared = session.call("declare", value, |channel| declare(channel, kind, name.clone(), quorum)).await;
         if declared.is_ok() {
             self.there().push((kind, name));
@@ -106,7 +152,6 @@ impl MetaSet {
 async fn declare(channel: Channel, kind: Kind, name: String, quorum: bool) -> lapin::Result<()> {
     match kind {
         Kind::Queue => {
-            // A classic queue lives on the node that is asked, and goes with it.
             let kind = if quorum { "quorum" } else { "classic" };
             let arguments = texts(&[("x-queue-type", kind), ("x-queue-leader-locator", "client-local")]);
             channel.queue_declare(name.into(), QueueDeclareOptions::durable(), arguments).await.map(drop)
@@ -176,6 +221,10 @@ impl Workload for MetaSet {
         Box::pin(async move {
             let broken = |reason: String| Broken::SetUp { workload: "meta-set", reason };
             let node = context.cluster.members().first().copied().unwrap_or_default();
+            let pattern = format!(r"^jepsen\.set\..*{LOCAL_SUFFIX}$");
+            let policy = hosts::keep_on_one_node(context.cluster.node(node), "/", "jepsen.set-local", &pattern);
+            policy.await.map_err(|error| broken(error.to_string()))?;
+
             let (_connection, channel) =
                 session::connect(context, node).await.map_err(|failure| broken(failure.why))?;
             let exchange = ExchangeDeclareOptions { durable: true, ..Default::default() };

@@ -67,6 +67,7 @@ impl Workload for Migrate {
     }
 
     fn settings(&self) -> Vec<String> {
+        // A new cluster would start on the store that this workload migrates to.
         vec![format!("feature_flags.forced_on_init = -{FLAG}")]
     }
 

@@ -15,6 +15,7 @@ mod drain;
 mod error;
 mod exclusive;
 mod flag_enable;
+mod hosts;
 mod keys;
 mod kv;
 mod log;
@@ -62,6 +63,8 @@ pub use unique_create::UniqueCreate;
 pub const METADATA: &str = "metadata";
 /// The workload whose queue has three replicas in a cluster of any size.
 pub const QUEUE_THREE: &str = "queue-three";
+/// The record in which the workload `classic` gives the `count` of its queues' replicas.
+pub(crate) const REPLICAS: &str = "replicas";
 /// Begins the names of the workloads' queues in a cluster that the run has started.
 pub(crate) const QUEUE_PREFIX: &str = "jepsen.";
 
@@ -124,7 +127,10 @@ const ALL: &[(&str, &str, Make)] = &[
     }),
     ("amqp10", "publishers and consumers of one quorum queue over AMQP 1.0", |_| Arc::new(amqp10::Amqp10)),
     ("classic", "two durable classic queues, one consumed and one with a backlog", |options| {
-        Arc::new(classic::Classic::new(options))
+        Arc::new(classic::Classic::by_default(options))
+    }),
+    ("classic-local", "the same with a policy that keeps both on one node", |options| {
+        Arc::new(classic::Classic::local(options))
     }),
     ("mqtt", "MQTT sessions with QoS 1 and 2 that move between nodes", |_| Arc::new(mqtt::Mqtt::plain())),
     ("mqtt-shared", "the same with three members of a shared subscription", |_| Arc::new(mqtt::Mqtt::shared())),
@@ -153,8 +159,8 @@ const ALL: &[(&str, &str, Make)] = &[
     }),
     ("register-local", "the same, read as the node has them", |options| Arc::new(Register::new(Reads::Local, options))),
     ("meta-append", "transactions over lists in the metadata", |_| Arc::new(MetaAppend::default())),
-    ("meta-set", "queues, exchanges and bindings declared and deleted, listed by every node at the end", |_| {
-        Arc::new(MetaSet::default())
+    ("meta-set", "queues, exchanges and bindings declared and deleted, listed by every node at the end", |options| {
+        Arc::new(MetaSet::new(options))
     }),
     ("propagation", "bindings made and ended through one node, and publishes through all", |_| {
         Arc::new(propagation::Propagation)

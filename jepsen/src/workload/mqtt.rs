@@ -44,6 +44,7 @@ impl Workload for Mqtt {
     }
 
     fn settings(&self) -> Vec<String> {
+        // By default a session's queue is on one node, whose faults would lock its client out or take its messages.
         vec![format!("mqtt.listeners.tcp.1 = {{address}}:{MQTT_PORT}"), "mqtt.durable_queue_type = quorum".to_owned()]
     }
 

@@ -167,11 +167,15 @@ fn a_classic_queue_goes_with_the_node_that_it_lives_on_and_no_other_queue_does()
     assert_eq!(verdict_for(&there(2, "classic"), &["a"]).count("resurrected"), 2);
     assert_eq!(verdict_for(&there(1, "classic"), &[]).count("lost"), 2);
     assert_eq!(verdict_for(&there(2, "quorum"), &[]).count("lost"), 2);
+    assert_eq!(verdict_for(&there(2, set_full::REPLICATED_CLASSIC), &[]).count("lost"), 2);
+    assert_eq!(verdict_for(&there(1, set_full::CONFIGURED_CLASSIC), &[]).count("lost"), 2);
     // It may have been declared while the node left, or the cluster may not have heard that it is to leave.
     let [asked, replied] = declare(2, "classic");
     let during = [asked, gone[0].clone(), replied.clone(), gone[2].clone()];
     let pending = [&declare(2, "classic")[..], &gone[..1]].concat();
-    for unclear in [&during[..], &pending] {
+    // The run's settings may have given it replicas.
+    let configured = there(2, set_full::CONFIGURED_CLASSIC);
+    for unclear in [&during[..], &pending, &configured] {
         assert_eq!([&[][..], &["a"]].map(|names| verdict_for(unclear, names).valid), [Validity::Valid; 2]);
     }
     // The node came back, empty.
