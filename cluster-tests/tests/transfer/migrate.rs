@@ -15,7 +15,7 @@ use warren_cluster_tests::{Cluster, Node, Program, amqp, runtime, wait_for};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Unpacks a fixture and returns its directory.
-fn fixture(cluster: &Cluster, name: &str) -> String {
+pub(super) fn fixture(cluster: &Cluster, name: &str) -> String {
     let archive = format!("{}/../node/tools/migrate/fixtures/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let directory = cluster.directory().join(name);
     fs::create_dir(&directory).unwrap();

@@ -4,4 +4,5 @@ mod backup;
 mod buckets;
 mod forwarding;
 mod migrate;
+mod migration_guide;
 mod standby;

@@ -68,6 +68,7 @@ def planned(home: Site, peer: Site) -> Iterator[Callable[..., str]]:
             line = f"warren migrate cutover plan.json {options}".strip()
             assert f" {line}\n" in MANUAL.read_text(), line
             words = line.replace("plan.json", str(plan)).split()[1:]
+            # The case's virtual host exists on both sides already, and only RabbitMQ stores a default queue type in it.
             more = ["--on-conflict", "skip", "--wait", "0.1" if status else "60"]
             return home.warren(*words, *pace(peer), *more, status=status)
 

@@ -202,6 +202,7 @@ def planned(home: Site, peer: Site) -> Iterator[list[str]]:
         plan = {name: {"api": site.url, "amqp": site.address} for name, site in [("source", peer), ("target", home)]}
         path = Path(directory, "plan.json")
         path.write_text(json.dumps(plan | {"retained_topics": {peer.vhost: ["plant/mode"]}}))
+        # The two clusters were given different names, and the target is to keep its own.
         yield ["migrate", "cutover", str(path), "--on-conflict", "skip", "--wait", "60", *pace(peer)]
 
 

@@ -16,7 +16,7 @@ def test_changes_are_followed_and_messages_kept(case: Case) -> None:
     fill(case)
     case.queue("kept")
     case.user("u", "")
-    command = [*case.nodes[0]["warren"], "migrate", "definitions", "--on-conflict=skip"]
+    command = [*case.nodes[0]["warren"], "migrate", "definitions"]
     command += ["--from", f"http://guest:guest@127.0.0.1:{case.port}", "--to"]
     refused = subprocess.run(
         [*command, f"http://guest:s3cret@127.0.0.1:{target.port}"], capture_output=True, check=False
