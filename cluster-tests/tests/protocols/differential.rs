@@ -17,6 +17,7 @@ fn the_tester_allows_only_documented_differences() {
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_4_2_replies_alike() {
     let listeners = PortBlock::new();
+    // By default Warren follows RabbitMQ 4.3, and the other side here is 4.2.
     let cluster = Setup::new()
         .http()
         .line("rabbitmq_compatibility = 4.2")

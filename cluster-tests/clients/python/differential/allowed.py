@@ -222,8 +222,8 @@ def other_fault_first(difference: Difference) -> bool:
 
 
 @rule("Refused requests")
-def stream_without_prefetch_and_acknowledgements(difference: Difference) -> bool:
-    return answered(difference, "406 .*prefetch count is not set", "540 .*automatic acknowledgement")
+def stream_consumer_with_two_faults(difference: Difference) -> bool:
+    return answered(difference, "406 .*prefetch count is not set", "540 .*(automatic acknowledgement|exclusive consumers)")
 
 
 @rule("Lenient HTTP bodies")

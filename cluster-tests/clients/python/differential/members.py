@@ -31,6 +31,11 @@ class Member:
     def is_at(self, pattern: str) -> bool:
         return bool(re.search(f"(?:{pattern})$", self.where))
 
+    def is_delivered_by_a_stream(self, pattern: str) -> bool:
+        """Whether it is such a member of a stream's delivery. Not every program names the consumer after its stream."""
+        has_offset = "x-stream-offset" in str(self.difference.rabbitmq)
+        return self.is_at(f"consumer stream.*{pattern}") or (has_offset and self.is_at(f"consumer .*{pattern}"))
+
     def was_published(self, pattern: str) -> bool:
         """Whether the expression occurs in the latest publish."""
         publishes = [step for step in self.steps if step.values.get("path", step.method).endswith("publish")]
@@ -94,6 +99,12 @@ def unused_algorithm(member: Member) -> bool:
     return member.is_at("hashing_algorithm") and not {"password", "password_hash"} & set(updates[-1])
 
 
+@member_rule("Default password hash")
+def default_algorithm(member: Member) -> bool:
+    algorithms = ("rabbit_password_hashing_sha256", "rabbit_password_hashing_pbkdf2_sha256")
+    return member.is_at("hashing_algorithm") and (member.rabbitmq, member.warren) == algorithms
+
+
 @member_rule("Delivery mode from MQTT")
 def delivery_mode_of_qos_0(member: Member) -> bool:
     is_missing = member.is_at("delivery_mode|persistent") and member.rabbitmq in (1, "1") and member.warren == ABSENT
@@ -140,7 +151,7 @@ def further_header(member: Member) -> bool:
 
 @member_rule("Headers across protocols")
 def further_header_from_a_stream(member: Member) -> bool:
-    return member.is_at(r"consumer stream.*\.(x-opt-deaths|x-reply-to-topic|headers\.[hi]|cluster_id)") and member.rabbitmq == ABSENT
+    return member.is_delivered_by_a_stream(r"\.(x-opt-deaths|x-reply-to-topic|headers\.[hi]|cluster_id)") and member.rabbitmq == ABSENT
 
 
 @member_rule("Headers across protocols")
@@ -152,7 +163,7 @@ def escaped_line_break(member: Member) -> bool:
 @member_rule("Headers across protocols")
 def byte_array_from_a_stream(member: Member) -> bool:
     is_bytes = isinstance(member.warren, tuple) and member.warren[0] == "x"
-    return member.is_at(r"consumer stream.*\.headers\.[\w-]+") and is_bytes and member.rabbitmq == ("S", member.warren[1])
+    return member.is_delivered_by_a_stream(r"\.headers\.[\w-]+") and is_bytes and member.rabbitmq == ("S", member.warren[1])
 
 
 @member_rule("Headers across protocols")
