@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import sys
 import threading
 
@@ -58,12 +59,12 @@ def scenario(pytestconfig):
 
 @pytest.fixture
 def kind():
-    """The type of the queues that a case declares."""
+    """The type of the queues that a case declares, or `local` for classic queues with one copy."""
     return "classic"
 
 
 @pytest.fixture
 def case(scenario, request, kind):
     """A virtual host of the case's own. Directories that need other clients override this."""
-    with Case(scenario, request.function.__name__, kind) as opened:
+    with Case(scenario, re.sub(r"\W", "_", request.node.name), kind) as opened:
         yield opened

@@ -9,11 +9,18 @@ use lapin::options::{
 };
 use lapin::types::FieldTable;
 use lapin::{BasicProperties, Channel, Consumer};
-use warren_cluster_tests::{Cluster, Program, Stop, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Host, Program, Setup, Stop, amqp, on_both_hosts, runtime, wait_for};
+
+use super::hosts::keep_one_copy;
 
 /// Longer than it takes to judge a silent node down.
 const A_WHILE: Duration = Duration::from_secs(3);
 const SOON: Duration = Duration::from_secs(60);
+
+/// Three nodes for a test of what clients see while the only node of their queue is down.
+fn start_with_unreplicated_queues() -> Cluster {
+    Setup::new().host(Host::Local).start(3)
+}
 
 async fn consume(channel: &Channel, queue: &str) -> Consumer {
     let options = BasicConsumeOptions::default();
@@ -48,9 +55,9 @@ async fn serves(channel: &Channel, queue: &str, consumer: &mut Consumer, body: &
     }
 }
 
-#[test]
-fn clients_of_another_node_go_on_after_either_node_stood_still() {
-    let cluster = Cluster::start(3);
+on_both_hosts!(clients_of_another_node_go_on_after_either_node_stood_still);
+fn clients_of_another_node_go_on_after_either_node_stood_still(host: Host) {
+    let cluster = Setup::new().host(host).start(3);
     runtime().block_on(async {
         let (_home, home) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let own = QueueDeclareOptions { auto_delete: true, ..QueueDeclareOptions::default() };
@@ -76,7 +83,7 @@ fn clients_of_another_node_go_on_after_either_node_stood_still() {
 
 #[test]
 fn a_consumer_on_another_node_outlives_a_restart_of_the_queues_node_and_its_old_settlements_mean_nothing() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = start_with_unreplicated_queues();
     let runtime = runtime();
     let (connection, far, mut consumer, old) = runtime.block_on(async {
         let (_home, home) = amqp::confirm_channel(&cluster[0]).await.unwrap();
@@ -108,7 +115,7 @@ fn a_consumer_on_another_node_outlives_a_restart_of_the_queues_node_and_its_old_
 
 #[test]
 fn a_client_that_leaves_while_it_waits_for_a_crashed_node_takes_no_messages() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = start_with_unreplicated_queues();
     runtime().block_on(async {
         let (_home, home) = amqp::confirm_channel(&cluster[2]).await.unwrap();
         amqp::try_declare(&home, "far", &[]).await.unwrap();
@@ -132,7 +139,7 @@ fn a_client_that_leaves_while_it_waits_for_a_crashed_node_takes_no_messages() {
 
 #[test]
 fn requests_wait_for_a_node_that_crashed_but_not_for_one_that_was_stopped() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = start_with_unreplicated_queues();
     let runtime = runtime();
     let declare = async |channel: &Channel, queue: &str| {
         channel.queue_declare(queue.into(), QueueDeclareOptions::durable(), FieldTable::default()).await
@@ -186,7 +193,7 @@ fn requests_wait_for_a_node_that_crashed_but_not_for_one_that_was_stopped() {
 #[test]
 fn publishers_of_a_fanout_go_on_when_the_node_of_one_queue_is_down() {
     const COUNT: u32 = 200;
-    let mut cluster = Cluster::start(3);
+    let mut cluster = start_with_unreplicated_queues();
     let runtime = runtime();
     let (_connection, channel) = runtime.block_on(async {
         let (connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
@@ -222,6 +229,8 @@ fn publishers_of_a_fanout_go_on_when_the_node_of_one_queue_is_down() {
 #[test]
 fn a_closed_channel_requeues_what_it_holds_although_another_queue_has_lost_its_majority() {
     let cluster = Cluster::start(3);
+    // With replicas, this queue would lose its majority too.
+    keep_one_copy(&cluster[0], "^fine$");
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "stuck").await.unwrap();

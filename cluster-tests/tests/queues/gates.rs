@@ -5,7 +5,12 @@ use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, Stop, warren_binar
 
 /// Nodes with HTTP, with MQTT on the claim's AMQP ports, and with STOMP on its peer ports.
 pub fn start(count: usize, line: &str) -> (Cluster, PortBlock) {
-    let mut cluster = Setup::new().http().line(line).lay_out(count);
+    start_with(Setup::new().line(line), count)
+}
+
+/// Like [`start`], for nodes that need more than a line.
+pub fn start_with(setup: Setup, count: usize) -> (Cluster, PortBlock) {
+    let mut cluster = setup.http().lay_out(count);
     let ports = PortBlock::new();
     for index in 0..count {
         cluster[index].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", ports.amqp(index)));
@@ -62,6 +67,7 @@ fn delays_keys_and_groups_outlast_their_leader_and_a_restart_from_snapshots() {
 
 #[test]
 fn a_holding_queue_routes_by_current_bindings_after_a_pause() {
+    // With one replica, the paused node is still the leader when it resumes.
     let (cluster, claim) = start(3, "quorum_queue.initial_cluster_size = 1");
     pass(&cluster, &claim, &[0, 1, 2], "stale_leader");
 }

@@ -9,6 +9,8 @@ use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, w
 use warren_jepsen::client::meta_kv::MetaKv;
 use warren_proto::test_service::FailpointRequest;
 
+use super::hosts::{keep_one_copy, type_of};
+
 const SOON: Duration = Duration::from_secs(60);
 
 async fn declare_delay(channel: &Channel, queue: &str, ttl_ms: i32, exchange: &str, key: &str) {
@@ -38,8 +40,9 @@ fn deferred_and_retried_work_spares_later_messages() {
     Program::python("queues/redeclare.py").arg("--ports", cluster.ports()).pass();
     Program::python("queues/unroutable_dead_letters.py").arg("--ports", cluster.ports()).pass();
     assert!(cluster.iter().any(|node| node.log().contains("dead letters have no route")));
+    keep_one_copy(&cluster[0], "^local$");
     runtime().block_on(async {
-        for kind in ["classic", "quorum"] {
+        for kind in ["local", "classic", "quorum"] {
             a_purge_whose_reply_is_lost_is_applied_once(&cluster, kind).await;
         }
         a_declare_replaces_an_expired_queue_whose_delete_is_slow(&cluster[0]).await;
@@ -49,7 +52,7 @@ fn deferred_and_retried_work_spares_later_messages() {
 async fn a_purge_whose_reply_is_lost_is_applied_once(cluster: &Cluster, kind: &'static str) {
     let (_first, at_leader) = amqp::confirm_channel(&cluster[0]).await.unwrap();
     let (_second, remote) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-    declare(&at_leader, kind, kind, &[]).await;
+    declare(&at_leader, kind, type_of(kind), &[]).await;
     publish_batch(&at_leader, kind, 5).await;
     set_failpoint(&cluster[2], "queue.event", "return").await;
     let purge = tokio::spawn(async move { remote.queue_purge(kind.into(), Default::default()).await });
@@ -125,6 +128,8 @@ fn messages_that_expire_during_a_restart_are_dead_lettered_and_drops_are_counted
 #[test]
 fn a_classic_queue_keeps_dead_letters_until_a_target_without_a_majority_has_them() {
     let mut cluster = Cluster::start(3);
+    // The source must still serve when two nodes are down.
+    keep_one_copy(&cluster[0], "^work$");
     let runtime = runtime();
     let (_connection, channel) = runtime.block_on(amqp::confirm_channel(&cluster[0])).unwrap();
     runtime.block_on(async {

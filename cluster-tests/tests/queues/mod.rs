@@ -4,6 +4,7 @@ mod atomic_commits;
 mod classic;
 mod classic_queues;
 pub mod gates;
+pub mod hosts;
 pub mod message_safety;
 mod outbox;
 mod poison;

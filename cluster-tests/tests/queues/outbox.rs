@@ -7,8 +7,9 @@ use lapin::options::BasicNackOptions;
 use lapin::types::AMQPValue;
 use lapin::{Channel, ExchangeKind};
 use warren_cluster_tests::amqp::{declare, text};
-use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Host, Node, Program, Setup, Stop, amqp, on_both_hosts, runtime, wait_for};
 
+use crate::queues::hosts::{keep_one_copy, type_of};
 use crate::queues::message_safety::{set_failpoint, wait_ready};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -16,16 +17,18 @@ const SOON: Duration = Duration::from_secs(60);
 #[test]
 fn letters_outlast_a_deletion_and_a_cycle_and_overflow_once() {
     let cluster = Cluster::shared(3);
+    keep_one_copy(&cluster[0], "^local-");
     Program::python("queues/outbox.py").arg("--ports", cluster.ports()).pass();
 }
 
 /// The leader hears no confirm, so its successor sends all again that the targets already have.
 #[test]
 fn each_type_of_target_gets_each_letter_once_after_a_deletion_and_a_failover() {
-    const TARGETS: [&str; 3] = ["quorum", "classic", "stream"];
+    const TARGETS: [&str; 4] = ["quorum", "local", "classic", "stream"];
     const MESSAGES: usize = 100;
     const PREFETCH: usize = 32;
     let mut cluster = Setup::new().tested().start(3);
+    keep_one_copy(&cluster[2], "^local$");
     let runtime = runtime();
     let bodies: Vec<Vec<u8>> = (0..MESSAGES).map(|n| n.to_string().into_bytes()).collect();
 
@@ -54,19 +57,21 @@ fn each_type_of_target_gets_each_letter_once_after_a_deletion_and_a_failover() {
     cluster[0].stop(Stop::Kill);
 
     TARGETS.iter().for_each(|target| wait_ready(&cluster[2], target, MESSAGES));
-    for queue in ["quorum", "classic"] {
+    for queue in ["quorum", "local", "classic"] {
         assert_eq!(runtime.block_on(amqp::drain(&channel, queue)).unwrap(), bodies);
     }
     wait_ready(&cluster[2], "stream", MESSAGES);
 }
 
-#[test]
-fn a_classic_queues_backlog_for_a_paused_target_holds_up_no_other_target() {
+on_both_hosts!(a_classic_queues_backlog_for_a_paused_target_holds_up_no_other_target);
+fn a_classic_queues_backlog_for_a_paused_target_holds_up_no_other_target(host: Host) {
     const MESSAGES: usize = 70_000;
-    let cluster = Setup::new().line("net_ticktime = 600").start(3);
+    // The paused node must not count as gone, however long the publishes take.
+    let cluster = Setup::new().host(host).line("net_ticktime = 600").start(3);
+    keep_one_copy(&cluster[2], "^local$");
     runtime().block_on(async {
         let (_far, far) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        declare_target(&far, "classic").await;
+        declare_target(&far, "local").await;
         let connection = amqp::connect(&cluster[0]).await.unwrap();
         let near = connection.create_channel().await.unwrap();
         declare_target(&near, "quorum").await;
@@ -80,7 +85,7 @@ fn a_classic_queues_backlog_for_a_paused_target_holds_up_no_other_target() {
         wait_ready(&cluster[0], "quorum", MESSAGES);
 
         cluster[2].resume();
-        wait_ready(&cluster[0], "classic", MESSAGES);
+        wait_ready(&cluster[0], "local", MESSAGES);
     });
 }
 
@@ -88,15 +93,16 @@ fn a_classic_queues_backlog_for_a_paused_target_holds_up_no_other_target() {
 fn dead_letters_outlast_a_stop_of_their_targets_node_and_a_crash_of_their_own() {
     const MESSAGES: usize = 50;
     let mut cluster = Cluster::start(3);
+    keep_one_copy(&cluster[2], "^(local|source)$");
     let runtime = runtime();
     let (_far, far) = runtime.block_on(amqp::confirm_channel(&cluster[2])).unwrap();
-    runtime.block_on(declare_target(&far, "classic"));
+    runtime.block_on(declare_target(&far, "local"));
     cluster[2].stop(Stop::Terminate);
 
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let arguments = [("x-dead-letter-exchange", text("dlx")), ("x-message-ttl", AMQPValue::LongInt(0))];
-        for (source, kind) in [("source", "classic"), ("replicated", "quorum")] {
+        for (source, kind) in [("source", "classic"), ("mirrored", "classic"), ("replicated", "quorum")] {
             declare(&channel, source, kind, &arguments).await;
             amqp::publish_batch(&channel, source, MESSAGES).await;
         }
@@ -107,7 +113,7 @@ fn dead_letters_outlast_a_stop_of_their_targets_node_and_a_crash_of_their_own() 
     wait_dead(&cluster[0], MESSAGES);
 
     cluster.restart(2);
-    wait_ready(&cluster[2], "classic", 2 * MESSAGES);
+    wait_ready(&cluster[2], "local", 3 * MESSAGES);
 }
 
 /// They are more than the number of letters at which a quorum queue postpones expiry.
@@ -165,10 +171,10 @@ fn wait_dead(node: &Node, count: usize) {
     });
 }
 
-/// Declares a queue that is named after its type, and gets the source's dead letters.
+/// Declares a queue that is named after its kind, and gets the source's dead letters.
 async fn declare_target(channel: &Channel, kind: &str) {
     channel.exchange_declare("dlx".into(), ExchangeKind::Fanout, Default::default(), Default::default()).await.unwrap();
-    declare(channel, kind, kind, &[]).await;
+    declare(channel, kind, type_of(kind), &[]).await;
     channel.queue_bind(kind.into(), "dlx".into(), "".into(), Default::default(), Default::default()).await.unwrap();
 }
 

@@ -1,11 +1,11 @@
 //! Redrives, pauses, protection and the log of deletions. The cases are in `clients/python/queue_actions`.
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, Stop, warren_binary};
+use warren_cluster_tests::{Cluster, Host, PortBlock, Pytest, Setup, Stop, on_both_hosts, warren_binary};
 
 /// Three nodes with HTTP, and with MQTT on the claim's AMQP ports.
-fn start() -> (Cluster, PortBlock) {
-    let mut cluster = Setup::new().http().lay_out(3);
+fn start(host: Host) -> (Cluster, PortBlock) {
+    let mut cluster = Setup::new().host(host).http().lay_out(3);
     let ports = PortBlock::new();
     for index in 0..3 {
         cluster[index].configure(|text| format!("{text}mqtt.listeners.tcp.1 = 127.0.0.1:{}\n", ports.amqp(index)));
@@ -31,15 +31,15 @@ fn pass(cluster: &Cluster, claim: &PortBlock, nodes: &[usize], modules: &str) {
         .pass();
 }
 
-#[test]
-fn selected_messages_are_redriven_moved_and_deleted() {
-    let (cluster, claim) = start();
+on_both_hosts!(selected_messages_are_redriven_moved_and_deleted);
+fn selected_messages_are_redriven_moved_and_deleted(host: Host) {
+    let (cluster, claim) = start(host);
     pass(&cluster, &claim, &[0, 1, 2], "jobs");
 }
 
-#[test]
-fn messages_are_found_moved_and_deleted_by_their_ids() {
-    let (cluster, claim) = start();
+on_both_hosts!(messages_are_found_moved_and_deleted_by_their_ids);
+fn messages_are_found_moved_and_deleted_by_their_ids(host: Host) {
+    let (cluster, claim) = start(host);
     pass(&cluster, &claim, &[0, 1, 2], "ids");
 }
 
@@ -49,24 +49,27 @@ fn ids_select_nothing_while_a_node_may_be_too_old_for_them() {
     pass(&cluster, &PortBlock::new(), &[0], "previous_release");
 }
 
-#[test]
-fn queues_are_paused_and_protected_and_their_deletions_are_logged() {
-    let (cluster, claim) = start();
+on_both_hosts!(queues_are_paused_and_protected_and_their_deletions_are_logged);
+fn queues_are_paused_and_protected_and_their_deletions_are_logged(host: Host) {
+    let (cluster, claim) = start(host);
     pass(&cluster, &claim, &[0, 1, 2], "pause,deletion");
 }
 
-#[test]
-fn the_arguments_of_running_queues_change() {
-    let (cluster, claim) = start();
+on_both_hosts!(the_arguments_of_running_queues_change);
+fn the_arguments_of_running_queues_change(host: Host) {
+    let (cluster, claim) = start(host);
     pass(&cluster, &claim, &[0, 1, 2], "arguments,costs");
 }
 
-#[test]
-fn a_killed_node_ends_no_pause_and_its_job_loses_nothing() {
-    let (mut cluster, claim) = start();
+on_both_hosts!(a_killed_node_ends_no_pause_and_its_job_loses_nothing);
+fn a_killed_node_ends_no_pause_and_its_job_loses_nothing(host: Host) {
+    let (mut cluster, claim) = start(host);
     pass(&cluster, &claim, &[0, 1, 2], "failover:before");
     cluster[0].stop(Stop::Kill);
     pass(&cluster, &claim, &[1, 2], "failover:without_the_leader");
+    if host == Host::Local {
+        pass(&cluster, &claim, &[1, 2], "failover:only_copy");
+    }
     cluster.restart(0);
     cluster.kill_all();
     cluster.start_all();

@@ -2,7 +2,7 @@
 
 use lapin::options::BasicPublishOptions;
 use lapin::{Channel, Confirmation, PublisherConfirm};
-use warren_cluster_tests::{Cluster, Node, Setup, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Host, Node, Setup, amqp, on_both_hosts, runtime, wait_for};
 use warren_jepsen::client::meta_kv::MetaKv;
 use warren_proto::test_service::{FailpointRequest, GroupsRequest};
 
@@ -35,10 +35,10 @@ async fn outcome(confirm: PublisherConfirm) -> Confirmation {
     tokio::time::timeout(amqp::REPLY_TIMEOUT, confirm).await.unwrap().unwrap()
 }
 
-#[test]
-fn a_publish_for_a_deleted_queue_is_routed_again() {
+on_both_hosts!(a_publish_for_a_deleted_queue_is_routed_again);
+fn a_publish_for_a_deleted_queue_is_routed_again(host: Host) {
     // Otherwise a reachable node hears of the deletion, and catches up before it routes.
-    let cluster = Setup::new().tested().line("metadata_store.visibility_wait = 0").start(3);
+    let cluster = Setup::new().host(host).tested().line("metadata_store.visibility_wait = 0").start(3);
     runtime().block_on(async {
         let (current, lagging) = leader_and_follower(&cluster).await;
         let (_admin, admin) = amqp::confirm_channel(current).await.unwrap();

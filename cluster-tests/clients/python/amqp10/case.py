@@ -13,6 +13,10 @@ from amqp10.raw import TIMEOUT, Raw
 
 # Runs a test with classic queues and with quorum queues.
 both_types = pytest.mark.parametrize("kind", ["classic", "quorum"])
+# Runs a test on three nodes with classic queues that have their default replicas, and with those that have one copy.
+both_hosts = pytest.mark.parametrize("kind", ["classic", "local"])
+# Runs a test on three nodes with classic queues on both hosts, and with quorum queues.
+all_kinds = pytest.mark.parametrize("kind", ["classic", "local", "quorum"])
 
 equal = wait.equal
 becomes = functools.partial(wait.becomes, seconds=TIMEOUT)
@@ -27,6 +31,14 @@ class Case(contextlib.ExitStack):
         self.nodes = json.loads(scenario.options.nodes)
         self.ctl("add_vhost", self.vhost)
         self.permit("guest")
+        self.has_one_copy = kind == "local"
+        if self.has_one_copy:
+            self.kind = "classic"
+            self.keep_one_copy()
+
+    def keep_one_copy(self, pattern=".*", node=0):
+        """Keeps classic queues in the local store. An operator policy does so beside the policies of the test."""
+        self.ctl("set_operator_policy", "-p", self.vhost, f"one copy of {pattern}", pattern, '{"ha-mode": "exactly", "ha-params": 1}', node=node)
 
     def ctl(self, *arguments, node=1):
         return run_ctl(self.nodes[node % len(self.nodes)]["ctl"], *arguments).stdout

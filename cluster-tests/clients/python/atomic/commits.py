@@ -78,8 +78,9 @@ def await_finding(case: Case, problem: str) -> tuple[list[str], str]:
 
 def test_results_reach_each_type_of_queue_unchanged_and_in_order(case: Case) -> None:
     quorum(case, "jobs", messages=1, atomic_commit=True)
-    for kind in ["classic", "quorum", "stream"]:
-        case.queue(kind, queue_type=kind)
+    case.keep_one_copy("^local$")
+    for kind in ["local", "classic", "quorum", "stream"]:
+        case.queue(kind, queue_type=kind.replace("local", "classic"))
         case.channel.queue_bind(kind, "amq.direct", "key")
     committed = case.metric("warren_atomic_commits_total")
 
@@ -94,7 +95,7 @@ def test_results_reach_each_type_of_queue_unchanged_and_in_order(case: Case) -> 
     equal(returned, [b"no route"])
     equal(case.metric("warren_atomic_commits_total"), committed + 1)
 
-    for kind, arguments in [("classic", {}), ("quorum", {}), ("stream", {"x-stream-offset": "first"})]:
+    for kind, arguments in [("local", {}), ("classic", {}), ("quorum", {}), ("stream", {"x-stream-offset": "first"})]:
         reader = case.pika(2)
         reader.basic_qos(prefetch_count=10)
         deliveries = reader.consume(kind, arguments=arguments, inactivity_timeout=TIMEOUT)
@@ -103,7 +104,7 @@ def test_results_reach_each_type_of_queue_unchanged_and_in_order(case: Case) -> 
             properties.headers.pop("x-stream-offset", None)
             equal((body, method.exchange, method.routing_key), (expected, "amq.direct", "key"))
             equal(properties.headers, {"step": 1})
-    becomes(lambda: case.queues("messages"), {"jobs": 0, "classic": 3, "quorum": 3, "stream": 3})
+    becomes(lambda: case.queues("messages"), {"jobs": 0, "local": 3, "classic": 3, "quorum": 3, "stream": 3})
 
 
 def test_a_rollback_keeps_the_job_and_a_rejection_commits_with_its_result(case: Case) -> None:

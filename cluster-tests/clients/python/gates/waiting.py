@@ -5,6 +5,7 @@ from typing import Any
 
 import pika
 import pytest
+from amqp10.case import both_hosts
 from mqtt.case import Case, becomes, equal
 from proton import Delivery, Message
 
@@ -18,14 +19,15 @@ from gates.clients import (
     take,
 )
 
-KINDS = ["classic", "mirrored", "quorum"]
+KINDS = ["local", "mirrored", "quorum"]
 DIGITS = list("0123456789")
 
 
 def source(case: Case, kind: str, **arguments: Any) -> str:
     """Declares a queue that is named after its kind."""
-    case.ctl("set_policy", "-p", case.vhost, "mirror", "^mirrored$", '{"ha-mode": "all"}', node=0)
-    case.queue(kind, queue_type=kind.replace("mirrored", "classic"), **arguments)
+    if kind == "local":
+        case.keep_one_copy("^local$")
+    case.queue(kind, queue_type="quorum" if kind == "quorum" else "classic", **arguments)
     return kind
 
 
@@ -68,6 +70,7 @@ def test_letters_wait_for_a_route_beside_the_limit_and_hold_up_no_others(case: C
         case.channel.queue_delete(target)
 
 
+@both_hosts
 def test_a_classic_queue_with_waiting_letters_is_not_empty(case: Case) -> None:
     source(case, "classic", dead_letter_exchange="amq.direct")
     reject(case, "classic", DIGITS)
@@ -85,7 +88,10 @@ def test_letters_wait_for_a_route_that_depends_on_their_headers(case: Case) -> N
     equal(sorted(bodies(case, 10, "dead")), DIGITS)
 
 
-def test_letters_wait_for_a_full_target(case: Case) -> None:
+@pytest.mark.parametrize("target", ["local", "mirrored"])
+def test_letters_wait_for_a_full_target(case: Case, target: str) -> None:
+    if target == "local":
+        case.keep_one_copy("^dead$")
     case.queue("dead", queue_type="classic", max_length=1, overflow="reject-publish")
     for kind in KINDS:
         reject(case, source(case, kind, dead_letter_exchange="", dead_letter_routing_key="dead"), DIGITS)
@@ -94,15 +100,15 @@ def test_letters_wait_for_a_full_target(case: Case) -> None:
 
 
 def test_at_most_once_drops_the_waiting_letters_and_later_ones(case: Case) -> None:
-    for kind in ["classic", "quorum"]:
+    for kind in ["local", "quorum"]:
         reject(case, source(case, kind, dead_letter_exchange="absent"), DIGITS)
-    becomes(lambda: case.queues("messages_dlx"), {"classic": 10, "quorum": 10})
+    becomes(lambda: case.queues("messages_dlx"), {"local": 10, "quorum": 10})
 
-    case.ctl("set_policy", "-p", case.vhost, "drop", "^(classic|quorum)$", json.dumps({"dead-letter-strategy": "at-most-once"}), "--force")
+    case.ctl("set_policy", "-p", case.vhost, "drop", "^(local|quorum)$", json.dumps({"dead-letter-strategy": "at-most-once"}), "--force")
     source(case, "mirrored", dead_letter_exchange="absent", dead_letter_strategy="at-most-once")
     for kind in KINDS:
         reject(case, kind, DIGITS if kind == "mirrored" else ["later"])
-    becomes(lambda: case.queues("messages_dropped"), {"classic": 11, "mirrored": 10, "quorum": 11})
+    becomes(lambda: case.queues("messages_dropped"), {"local": 11, "mirrored": 10, "quorum": 11})
     becomes(lambda: case.queues("messages_dlx"), dict.fromkeys(KINDS, 0))
 
 
@@ -123,7 +129,7 @@ def test_an_operator_discards_only_the_letters_that_wait(case: Case) -> None:
 
 def test_only_expired_and_evicted_letters_without_a_route_are_capped(case: Case) -> None:
     large = [digit * 30_000 for digit in DIGITS]
-    for kind, limit in [("quorum", {"message_ttl": 0}), ("classic", {"max_length": 0})]:
+    for kind, limit in [("quorum", {"message_ttl": 0}), ("local", {"max_length": 0}), ("classic", {"max_length": 0})]:
         source(case, kind, dead_letter_exchange="absent", **limit)
         for text in large:
             send(case, text, kind)
@@ -169,6 +175,7 @@ def test_a_mandatory_message_waits_if_its_route_has_gone(case: Case) -> None:
     assert is_withheld(case)
 
 
+@both_hosts
 def test_a_dead_letter_waits_behind_an_exchange_that_holds_it(case: Case) -> None:
     case.queue()
     for exchange, holding in holding_exchanges(case).items():

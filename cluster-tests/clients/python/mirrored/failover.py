@@ -6,6 +6,7 @@ import signal
 import tempfile
 from pathlib import Path
 
+import pytest
 from amqp091.default_workers import worker
 from harness.wait import eventually
 from mqtt.case import Case, becomes, equal
@@ -15,8 +16,10 @@ from mirrored.admin import NODES, failure, set_policy, view
 TASKS = 300
 
 
-def test_celery_loses_no_task(case: Case) -> None:
-    set_policy(case)
+@pytest.mark.parametrize("mirrored", ["by_default", "by_policy"])
+def test_celery_loses_no_task(case: Case, mirrored: str) -> None:
+    if mirrored == "by_policy":
+        set_policy(case)
     os.environ["TASKS_BROKER"] = ";".join(f"amqp://guest:guest@127.0.0.1:{case.port(n)}/{case.vhost}" for n in range(3))
     tasks = importlib.import_module("mirrored.tasks")
     directory = Path(case.enter_context(tempfile.TemporaryDirectory()))

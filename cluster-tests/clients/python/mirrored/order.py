@@ -5,15 +5,16 @@ from typing import Any
 from gates.clients import quorum, send
 from mqtt.case import Case, equal
 
-from mirrored.admin import set_policy
+from mirrored.admin import view
 
 
 def queues(case: Case, **arguments: Any) -> list[str]:
-    set_policy(case, pattern="^mirrored$")
-    case.queue("classic", **arguments)
+    case.keep_one_copy("^local$")
+    case.queue("local", **arguments)
     case.queue("mirrored", **arguments)
     quorum(case, "quorum", **arguments)
-    return ["classic", "mirrored", "quorum"]
+    equal(["members" in view(case, queue) for queue in ["local", "mirrored"]], [False, True])
+    return ["local", "mirrored", "quorum"]
 
 
 def work(case: Case, queue: str, follow_ups: str, **headers: Any) -> str:

@@ -1,6 +1,6 @@
 """`queues convert --to quorum`, on nodes with relaxed checks on redeclaration."""
 
-
+from amqp10.case import both_hosts
 from gates.clients import bodies, refused, send, take
 from harness.ctl import run_ctl
 from mqtt.case import Case, becomes, equal
@@ -9,6 +9,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 from mirrored.admin import NODES, failure, set_policy, view
 
 
+@both_hosts
 def test_the_type_changes_under_old_programs(case: Case) -> None:
     case.queue(messages=3, queue_mode="lazy", max_length=9)
     case.channel.queue_bind("q", "amq.topic", "#")
@@ -38,6 +39,7 @@ def test_all_obstacles_are_named_and_nothing_changes(case: Case) -> None:
     equal((view(case)["type"], view(case)["conversion"]), ("classic", None))
 
 
+@both_hosts
 def test_what_will_behave_differently_is_named_beforehand(case: Case) -> None:
     case.queue(queue_mode="lazy", max_length=9, overflow="reject-publish")
     case.channel.basic_qos(prefetch_count=5, global_qos=True)
@@ -48,7 +50,7 @@ def test_what_will_behave_differently_is_named_beforehand(case: Case) -> None:
         differences = ["20 times", "x-queue-mode", "reject-publish", "'billing'", "global prefetch"]
         return [difference for difference in differences if difference not in said]
 
-    # Two of the nodes have neither the queue nor the channel.
+    # Two of the nodes lack the channel, and the queue too if it has one copy.
     becomes(lambda: [unnamed(node, "--dry-run") for node in range(3)], [[], [], []])
     equal(view(case)["type"], "classic")
     equal(unnamed(0), [])

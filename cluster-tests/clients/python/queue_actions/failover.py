@@ -1,4 +1,4 @@
-"""Three steps in the default virtual host. Node 0 leads all queues and runs the jobs, and is killed after the first."""
+"""Steps in the default virtual host. Node 0 leads all queues and runs the jobs, and is killed after the first."""
 
 from gates.clients import is_withheld, quorum
 from mqtt.case import Case, equal
@@ -24,6 +24,10 @@ def test_without_the_leader(case: Case) -> None:
     case.vhost = "/"
     assert is_withheld(case, "quorum")
     ctl(case, "move_messages", "quorum", "--to", "from-quorum", "--header", "third=1")
+
+
+def test_the_node_with_the_only_copy_of_a_protected_queue_is_not_forgotten(case: Case) -> None:
+    case.vhost = "/"
     ctl(case, "forget_cluster_node", api(case, "GET", "classic")["node"], fails="policy 'keep' protects")
 
 

@@ -1,4 +1,7 @@
-"""What a queue owes to others outlasts its deletion, and is not multiplied by a full target."""
+"""What a queue owes to others outlasts its deletion, and is not multiplied by a full target.
+
+A policy must keep the classic queues whose names begin with `local-` on one node.
+"""
 
 import pika
 import scenario
@@ -7,6 +10,8 @@ from scenario import Scenario
 
 # More than a worker fetches at a time.
 BACKLOG = 10_000
+# The type of each kind of queue.
+TYPES = {"quorum": "quorum", "classic": "classic", "local": "classic"}
 
 
 def towards(queue: str) -> dict[str, str]:
@@ -15,7 +20,7 @@ def towards(queue: str) -> dict[str, str]:
 
 def deletion(q: Queues, kind: str) -> None:
     dead = q.new(f"dead-{kind}")
-    source = q.new(f"deleted-{kind}", {"x-queue-type": kind, **towards(dead)})
+    source = q.new(f"{kind}-deleted", {"x-queue-type": TYPES[kind], **towards(dead)})
     channel = q.connection.channel()
     for number in range(BACKLOG):
         channel.basic_publish("", source, str(number))
@@ -44,9 +49,9 @@ def cycle(run: Scenario, q: Queues) -> None:
     run.equal("which follows once it has a way out", q.take(dead, 60)[2], "kept")
 
 
-def overflow(run: Scenario, q: Queues) -> None:
-    dead, exchange = q.new("overflowed"), run.name_of("later")
-    full = q.new("full", {"x-queue-type": "classic", "x-max-length": 1, "x-overflow": "reject-publish-dlx", **towards(dead)})
+def overflow(run: Scenario, q: Queues, kind: str) -> None:
+    dead, exchange = q.new(f"overflowed-{kind}"), run.name_of(f"later-{kind}")
+    full = q.new(f"{kind}-short", {"x-queue-type": "classic", "x-max-length": 1, "x-overflow": "reject-publish-dlx", **towards(dead)})
     q.channel.exchange_declare(exchange, "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
     q.channel.queue_bind(full, exchange)
 
@@ -61,8 +66,8 @@ def overflow(run: Scenario, q: Queues) -> None:
 
 def overflow_from_one_copy(run: Scenario, q: Queues, kind: str) -> None:
     dead = q.new(f"beyond-{kind}")
-    full = q.new(f"full-{kind}", {"x-queue-type": kind, "x-max-length": 1, "x-overflow": "reject-publish-dlx", **towards(dead)})
-    source = q.new(f"expiring-{kind}", {"x-queue-type": "classic", "x-message-ttl": 1, **towards(full)})
+    full = q.new(f"{kind}-full", {"x-queue-type": TYPES[kind], "x-max-length": 1, "x-overflow": "reject-publish-dlx", **towards(dead)})
+    source = q.new(f"local-expiring-{kind}", {"x-queue-type": "classic", "x-message-ttl": 1, **towards(full)})
     for text in "ab":
         q.publish(source, text)
 
@@ -73,11 +78,12 @@ def overflow_from_one_copy(run: Scenario, q: Queues, kind: str) -> None:
 
 def body(run: Scenario) -> None:
     q = Queues(run)
-    for kind in ["quorum", "classic"]:
+    for kind in TYPES:
         deletion(q, kind)
         overflow_from_one_copy(run, q, kind)
     cycle(run, q)
-    overflow(run, q)
+    for kind in ["classic", "local"]:
+        overflow(run, q, kind)
 
 
 if __name__ == "__main__":

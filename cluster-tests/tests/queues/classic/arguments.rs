@@ -1,23 +1,25 @@
 use serde_json::json;
-use warren_cluster_tests::{Cluster, Program, rounds, wait_for};
+use warren_cluster_tests::{Cluster, Host, Program, on_both_hosts, rounds, wait_for};
 
 use super::*;
+use crate::queues::hosts::{choose_host, fewest_nodes};
 
-#[test]
-fn every_argument_works_through_any_node() {
+on_both_hosts!(every_argument_works_through_any_node);
+fn every_argument_works_through_any_node(host: Host) {
     let cluster = Cluster::shared(3);
+    choose_host(&cluster[0], host);
     Program::python("queues/classic_arguments.py").arg("--ports", cluster.ports()).pass();
 }
 
-#[test]
-fn celery_and_dramatiq_run_tasks_with_retries_on_their_default_settings() {
-    let cluster = Cluster::shared(1);
+on_both_hosts!(celery_and_dramatiq_run_tasks_with_retries_on_their_default_settings);
+fn celery_and_dramatiq_run_tasks_with_retries_on_their_default_settings(host: Host) {
+    let cluster = Cluster::shared(fewest_nodes(host));
     Program::python("amqp091/default_workers.py").arg("--ports", cluster.ports()).pass();
 }
 
-#[test]
-fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages() {
-    let cluster = Cluster::start(1);
+on_both_hosts!(imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages);
+fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages(host: Host) {
+    let cluster = Cluster::start(fewest_nodes(host));
     let node = &cluster[0];
     let file = cluster.directory().join("definitions.json");
     let queue = |name, arguments| json!({"vhost": "/", "name": name, "durable": true, "arguments": arguments});
@@ -31,7 +33,7 @@ fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages()
     client.publish(("", "mail"), 0..5, 4, PERSISTENT);
     client.expect("mail", 3..5);
     let dropped = r#"maxlen_total{queue_type="rabbit_classic_queue",dead_letter_strategy="disabled"} 3"#;
-    assert!(node.ctl_ok(&["metrics"]).contains(dropped));
+    assert!(cluster.iter().any(|node| node.ctl_ok(&["metrics"]).contains(dropped)));
 
     client.declare("dead", &[]);
     client.bind("dead", "amq.fanout");
@@ -50,10 +52,10 @@ fn imported_arguments_and_policies_apply_and_a_change_reaches_waiting_messages()
     client.expect("long-with-argument", 7..10);
 }
 
-#[test]
-fn a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed() {
+on_both_hosts!(a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed);
+fn a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed(host: Host) {
     let count = 10_000 * rounds(1) as u32;
-    let cluster = Cluster::shared(1);
+    let cluster = Cluster::shared(fewest_nodes(host));
     let publisher = Client::of(&cluster[0]);
     let consumer = Client::of(&cluster[0]);
     publisher.declare("q", &[("x-max-length", 12.into()), ("x-overflow", text("reject-publish"))]);
@@ -79,6 +81,7 @@ fn a_consumer_that_races_a_full_queue_gets_exactly_what_was_confirmed() {
     assert!(consuming.join().unwrap() == confirmed);
 }
 
+/// Only the local store holds a get back for this. A group passes its dead letters on asynchronously.
 #[test]
 fn a_dead_letter_is_in_its_target_once_a_get_has_found_it_gone() {
     let cluster = Cluster::shared(1);
@@ -99,6 +102,7 @@ fn a_dead_letter_is_in_its_target_once_a_get_has_found_it_gone() {
     assert!(late <= 2, "{late} dead letters were late");
 }
 
+/// Like the test above, this is about the local store. In a group, a TTL of 0 also lasts until the next millisecond.
 #[test]
 fn an_expired_message_is_in_its_target_once_a_get_has_passed_it_over() {
     let cluster = Cluster::shared(1);

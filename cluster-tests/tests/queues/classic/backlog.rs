@@ -1,14 +1,15 @@
 //! Publishers and consumers of a backlog that is larger than the cache.
 
-use warren_cluster_tests::{Cluster, Stop};
+use warren_cluster_tests::{Cluster, Host, Stop, on_both_hosts};
 
 use super::*;
+use crate::queues::hosts::fewest_nodes;
 
 const SIZE: usize = 100 << 10;
 
-#[test]
-fn a_backlog_arrives_in_order_beside_a_publisher_and_what_follows_survives_a_crash() {
-    let mut cluster = Cluster::start(2);
+on_both_hosts!(a_backlog_arrives_in_order_beside_a_publisher_and_what_follows_survives_a_crash);
+fn a_backlog_arrives_in_order_beside_a_publisher_and_what_follows_survives_a_crash(host: Host) {
+    let mut cluster = Cluster::start(fewest_nodes(host).max(2));
     let publisher = Client::of(&cluster[0]);
     publisher.declare("q", &[]);
     // The other node's forwarder reads ahead, and then the home's connection.

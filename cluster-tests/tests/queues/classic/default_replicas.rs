@@ -6,12 +6,12 @@ use lapin::options::QueueDeclareOptions;
 use lapin::types::FieldTable;
 use serde_json::{Value, json};
 use warren_cluster_tests::amqp::text;
-use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, wait_for};
+use warren_cluster_tests::{Cluster, Node, Setup, Stop, wait_for};
 
 use super::{Client, PERSISTENT};
+use crate::queues::hosts::ONE_COPY;
 
 const SOON: Duration = Duration::from_secs(90);
-const ONE_COPY: &str = r#"{"ha-mode": "exactly", "ha-params": 1}"#;
 const UNPLANNED: &str = "still have one copy";
 
 /// The replicas of a queue that is not being converted, with 0 for a queue in the classic store.
@@ -72,12 +72,6 @@ fn a_durable_queue_outlasts_its_disk_and_still_looks_like_a_classic_queue() {
 }
 
 #[test]
-fn every_argument_of_a_classic_queue_works_with_the_default_replicas() {
-    let cluster = Setup::new().start(3);
-    Program::python("queues/classic_arguments.py").arg("--ports", cluster.ports()).pass();
-}
-
-#[test]
 fn the_third_node_converts_the_queues_whose_owner_chose_nothing_else() {
     let mut cluster = Setup::new().lay_out_with_one_to_come(2);
     cluster[1].configure(|text| text + "classic_queue.default_replicas = 1\n");
@@ -105,6 +99,27 @@ fn the_third_node_converts_the_queues_whose_owner_chose_nothing_else() {
     assert_eq!(replicas(&cluster[0], "chosen"), Some(0));
     assert!(!findings(&cluster[0]).contains(UNPLANNED));
     client.expect("jobs", 0..100);
+}
+
+/// Nothing records why a queue has its two replicas, so it keeps them as if its cluster had shrunk from three nodes.
+#[test]
+#[should_panic(expected = "the queue still needs both nodes")]
+fn clearing_its_policy_returns_a_queue_on_two_nodes_to_one_copy() {
+    let cluster = Cluster::start(2);
+    cluster[0].ctl_ok(&["set_policy", "ha", ".*", r#"{"ha-mode": "all"}"#]);
+    let client = Client::of(&cluster[0]);
+    client.declare("jobs", &[]);
+    let transient = client.channel.queue_declare("witness".into(), Default::default(), FieldTable::default());
+    client.runtime.block_on(transient).unwrap();
+    for queue in ["jobs", "witness"] {
+        await_replicas(&cluster[0], queue, 2);
+    }
+
+    // The node begins both conversions together, and a transient queue has no default replicas.
+    cluster[0].ctl_ok(&["clear_policy", "ha"]);
+    await_replicas(&cluster[0], "witness", 0);
+    assert_ne!(replicas(&cluster[0], "jobs"), Some(2), "the queue still needs both nodes");
+    await_replicas(&cluster[0], "jobs", 0);
 }
 
 #[test]
@@ -160,8 +175,7 @@ fn a_decommission_moves_the_replicas_and_takes_none_away_unasked() {
 
 #[test]
 fn a_standby_of_one_node_takes_the_queue_over_and_can_give_it_back() {
-    let [east, west] =
-        [("east", 3), ("west", 1)].map(|(name, count)| Setup::new().named(name).http().start(count));
+    let [east, west] = [("east", 3), ("west", 1)].map(|(name, count)| Setup::new().named(name).http().start(count));
     let standby = |node: &Node, arguments: &[&str]| {
         let output = node.command().args(["standby", "-n", node.name()]).args(arguments).output().unwrap();
         assert!(output.status.success(), "{output:?}");

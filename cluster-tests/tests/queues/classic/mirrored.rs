@@ -3,27 +3,39 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{Node, Program, Setup, Stop, runtime, wait_for};
+use warren_cluster_tests::{Host, Node, Setup, Stop, runtime, wait_for};
 
 use super::{Client, PERSISTENT};
-use crate::queues::gates::{pass_package, start};
+use crate::queues::gates::{pass_package, start, start_with};
 use crate::queues::message_safety::set_failpoint;
 
 const SOON: Duration = Duration::from_secs(60);
 const MIRROR_ALL: [&str; 4] = ["set_policy", "ha", ".*", r#"{"ha-mode": "all"}"#];
 
 #[test]
-fn mirrored_queues_keep_the_classic_rules_and_are_converted_under_their_clients() {
+fn mirrored_queues_keep_the_classic_rules_and_become_quorum_queues() {
+    // Programs go on declaring a converted queue as a classic one.
     let (cluster, claim) = start(3, "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration = true");
-    pass_package(&cluster, &claim, &[0, 1, 2], "mirrored", "rules,order,members,conversion,to_quorum");
-    cluster[0].ctl_ok(&MIRROR_ALL);
-    Program::python("queues/classic_arguments.py").arg("--ports", cluster.ports()).pass();
+    pass_package(&cluster, &claim, &[0, 1, 2], "mirrored", "rules,order,members,to_quorum");
+}
+
+#[test]
+fn queues_are_converted_under_their_clients() {
+    // The policy converts only a queue that has one copy without it.
+    let (cluster, claim) = start_with(Setup::new().host(Host::Local), 3);
+    pass_package(&cluster, &claim, &[0, 1, 2], "mirrored", "conversion");
 }
 
 #[test]
 fn a_default_celery_worker_loses_no_task_with_the_leader_of_its_queue() {
     let (cluster, claim) = start(3, "");
-    pass_package(&cluster, &claim, &[0, 1, 2], "mirrored", "failover");
+    pass_package(&cluster, &claim, &[0, 1, 2], "mirrored", "failover:by_default");
+}
+
+#[test]
+fn a_celery_worker_loses_no_task_when_a_policy_mirrors_its_control_queues_too() {
+    let (cluster, claim) = start(3, "");
+    pass_package(&cluster, &claim, &[0, 1, 2], "mirrored", "failover:by_policy");
 }
 
 #[test]
@@ -100,7 +112,8 @@ fn default_operator_policies_mirror_the_queues_of_new_vhosts() {
         default_policies.operator.named.vhost_pattern = ^shop$
         default_policies.operator.named.classic_queues.ha_mode = nodes
         default_policies.operator.named.classic_queues.ha_params = w1@localhost, w3@localhost";
-    let cluster = Setup::new().line(lines).start(3);
+    // Otherwise the queue would have three replicas without any policy.
+    let cluster = Setup::new().host(Host::Local).line(lines).start(3);
     Client::of(&cluster[0]).declare("q", &[]);
     wait_for("three replicas", SOON, || (cluster[0].ctl_rows(&["quorum_status", "q"])?.len() == 3).then_some(()));
     assert!(cluster[0].ctl_ok(&["list_operator_policies"]).contains(r#""ha-sync-mode":"automatic""#));
@@ -159,6 +172,7 @@ fn await_converted(node: &Node, mirrored: bool) {
 
 #[test]
 fn a_crash_on_either_side_of_the_commit_point_loses_and_doubles_nothing() {
+    // The test waits for a debug line that tells when a conversion is prepared.
     let mut cluster =
         Setup::new().tested().line("log.default.level = debug").line("log.console.level = debug").start(1);
     Client::of(&cluster[0]).declare("q", &[]);

@@ -1,11 +1,14 @@
+//! What the local store keeps on disk. A single node has no other host for a classic queue.
+
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use warren_cluster_tests::process::resident_megabytes;
-use warren_cluster_tests::{Cluster, DiskFault, Setup, Stop, wait_for};
+use warren_cluster_tests::{Cluster, DiskFault, Host, Setup, Stop, on_both_hosts, wait_for};
 
 use super::*;
+use crate::queues::hosts::fewest_nodes;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -18,8 +21,8 @@ fn disk_bytes(node: &Node) -> u64 {
     segments(node).iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
 }
 
-fn restart(cluster: &mut Cluster, how: Stop) -> Client {
-    cluster[0].stop(how);
+fn restart(cluster: &mut Cluster) -> Client {
+    cluster[0].stop(Stop::Terminate);
     cluster.restart(0);
     Client::of(&cluster[0])
 }
@@ -44,7 +47,7 @@ fn an_orderly_restart_keeps_persistent_messages_their_flags_and_their_expiry() {
     client.runtime.block_on(acknowledged.acker.ack(Default::default())).unwrap();
     client.publish(("", "expiring"), 0..100, 4, PERSISTENT);
 
-    let client = restart(&mut cluster, Stop::Terminate);
+    let client = restart(&mut cluster);
     client.publish(("amq.fanout", ""), 6..7, 4, PERSISTENT);
     let found = [(); 4].map(|()| client.get("q")).map(|delivery| (number(&delivery), delivery.redelivered));
     assert_eq!((found, client.ready("q")), ([(0, true), (2, false), (5, false), (6, false)], 0));
@@ -61,7 +64,7 @@ fn missing_files_are_reported_with_the_queues_that_lost_messages() {
     let client = Client::of(&cluster[0]);
     client.declare("orders", &[]);
     client.publish(("", "orders"), 0..7, 100, PERSISTENT);
-    let client = restart(&mut cluster, Stop::Terminate);
+    let client = restart(&mut cluster);
     client.declare("intact", &[]);
     client.publish(("", "intact"), 0..3, 100, PERSISTENT);
     let small_segments = ("x-stream-max-segment-size-bytes", 100.into());
@@ -85,9 +88,9 @@ fn missing_files_are_reported_with_the_queues_that_lost_messages() {
     assert!(reported(&cluster[0], "may have lost messages", "intact").is_some());
 }
 
-#[test]
-fn a_kill_during_publishes_loses_nothing_confirmed_and_revives_nothing_purged_or_deleted() {
-    let mut cluster = Cluster::start(1);
+on_both_hosts!(a_kill_during_publishes_loses_nothing_confirmed_and_revives_nothing_purged_or_deleted);
+fn a_kill_during_publishes_loses_nothing_confirmed_and_revives_nothing_purged_or_deleted(host: Host) {
+    let mut cluster = Cluster::start(fewest_nodes(host));
     let client = Client::of(&cluster[0]);
     let publisher = Client::of(&cluster[0]);
     for queue in ["q", "purged", "deleted"] {
@@ -98,7 +101,9 @@ fn a_kill_during_publishes_loses_nothing_confirmed_and_revives_nothing_purged_or
     wait_for("a backlog", LIMIT, || (client.ready("q") > 5000).then_some(()));
     client.runtime.block_on(client.channel.queue_delete("deleted".into(), Default::default())).unwrap();
     client.runtime.block_on(client.channel.queue_purge("purged".into(), Default::default())).unwrap();
-    let client = restart(&mut cluster, Stop::Kill);
+    cluster.kill_all();
+    cluster.start_all();
+    let client = Client::of(&cluster[0]);
     let confirmed = publishing.join().unwrap();
     let stored = client.ready("q");
     assert!(*confirmed.last().unwrap() < stored);
@@ -143,7 +148,8 @@ fn a_torn_tail_and_a_corrupt_record_are_logged_and_cost_no_other_message() {
 fn a_fanout_from_another_node_is_stored_once_and_its_space_comes_back() {
     const COUNT: u32 = 400;
     const SIZE: usize = 100 << 10;
-    let cluster = Cluster::start(3);
+    // The test measures the segments of the local store.
+    let cluster = Setup::new().host(Host::Local).start(3);
     let home = Client::of(&cluster[0]);
     let remote = Client::of(&cluster[1]);
     let queues: Vec<String> = (0..10).map(|n| format!("q{n}")).collect();
@@ -158,6 +164,30 @@ fn a_fanout_from_another_node_is_stored_once_and_its_space_comes_back() {
     queues[1..].iter().for_each(|queue| home.expect(queue, 0..COUNT));
     remote.expect(&queues[0], 0..COUNT);
     wait_for("the space to come back", LIMIT, || (disk_bytes(&cluster[0]) < 2 << 20).then_some(()));
+}
+
+/// Each group has a log of its own, and no two logs share a body yet.
+#[test]
+#[should_panic(expected = "the fanout was stored for each queue")]
+fn a_fanout_to_replicated_queues_is_stored_once_on_each_node() {
+    const COUNT: u32 = 40;
+    const SIZE: usize = 100 << 10;
+    let cluster = Cluster::start(3);
+    let client = Client::of(&cluster[0]);
+    for queue in (0..10).map(|n| format!("q{n}")) {
+        client.declare(&queue, &[]);
+        client.bind(&queue, "amq.fanout");
+    }
+    let stored = || -> u64 {
+        let files = fs::read_dir(cluster[0].database("queues")).unwrap();
+        files.flatten().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
+    };
+
+    let before = stored();
+    client.publish(("amq.fanout", ""), 0..COUNT, SIZE, PERSISTENT);
+    let grown = stored().saturating_sub(before);
+    // A body may be in the write-ahead log and in a blob file at once.
+    assert!(grown < 3 * u64::from(COUNT) * SIZE as u64, "the fanout was stored for each queue: {grown} bytes");
 }
 
 #[test]
