@@ -53,11 +53,13 @@ fn alarms_and_lost_nodes_stall_only_what_they_must() {
 
 #[test]
 fn connections_are_cheap_and_visible() {
+    // The frame-level clients send no heartbeats, and many of them stay idle for the whole test.
     suite(Setup::new().line("heartbeat = 0"), 1, "resources");
 }
 
 #[test]
 fn sessions_survive_mutated_frames() {
+    // The frame-level clients send no heartbeats, and each refused frame would add a warning to the log.
     suite(Setup::new().line("heartbeat = 0\nlog.console.level = error"), 1, "mutations");
 }
 

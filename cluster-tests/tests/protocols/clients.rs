@@ -1,7 +1,9 @@
 //! Ordinary client programs, written for RabbitMQ, against a cluster of three.
 
 use futures_util::StreamExt as _;
-use warren_cluster_tests::{Cluster, Program, Pytest, Setup, amqp, rounds, scaled};
+use warren_cluster_tests::{Cluster, Host, Program, Pytest, Setup, amqp, on_both_hosts, rounds, scaled};
+
+use crate::queues::hosts::fewest_nodes;
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Runtime::new().expect("a runtime can be started")
@@ -109,9 +111,9 @@ fn what_warren_does_not_have_is_refused_by_name() {
     Program::python("refusals.py").arg("--ports", cluster.ports()).pass();
 }
 
-#[test]
-fn corner_cases_are_as_in_rabbitmq() {
-    let cluster = Cluster::shared(1);
+on_both_hosts!(corner_cases_are_as_in_rabbitmq);
+fn corner_cases_are_as_in_rabbitmq(host: Host) {
+    let cluster = Cluster::shared(fewest_nodes(host));
     Program::python("corners.py").arg("--ports", cluster.ports()).pass();
 }
 
@@ -159,8 +161,8 @@ fn the_history_checker_finds_each_kind_of_fault() {
     Pytest::new(".", "test_history").pass();
 }
 
-#[test]
-fn message_content_may_be_any_bytes() {
-    let cluster = Setup::new().start(1);
+on_both_hosts!(message_content_may_be_any_bytes);
+fn message_content_may_be_any_bytes(host: Host) {
+    let cluster = Cluster::start(fewest_nodes(host));
     Program::python("amqp091/binary_content.py").arg("--ports", cluster.ports()).pass();
 }

@@ -1,11 +1,13 @@
 //! Access rules, JMS clients and corners of the protocols. The cases are in `clients/python/compat`.
 
-use warren_cluster_tests::{Program, Setup, Stop};
+use warren_cluster_tests::{Host, Program, Setup, on_both_hosts};
 
 use crate::queues::gates::{pass_package, start};
+use crate::queues::hosts::fewest_nodes;
 
 #[test]
 fn access_rules_hold_and_clients_get_what_they_ask_for() {
+    // The cases of `priorities` and `older_programs` are about these two settings.
     let (cluster, claim) = start(2, "quorum_queue.default_priority_mode = fair\nrabbitmq_compatibility = 4.2");
     pass_package(
         &cluster,
@@ -14,6 +16,14 @@ fn access_rules_hold_and_clients_get_what_they_ask_for() {
         "compat",
         "access,deduplication,jms,corners,priorities,shared_prefetch,older_programs,over_http",
     );
+}
+
+/// The test above has two nodes, where only a policy replicates a classic queue.
+#[test]
+fn jms_and_older_programs_get_the_same_from_replicated_classic_queues() {
+    let (cluster, claim) = start(3, "rabbitmq_compatibility = 4.2");
+    let cases = "jms,older_programs:classic,older_programs:the_shared_one";
+    pass_package(&cluster, &claim, &[0, 1, 2], "compat", cases);
 }
 
 #[test]
@@ -41,9 +51,9 @@ except pika.exceptions.ChannelClosedByBroker as error:
     }
 }
 
-#[test]
-fn a_classic_queue_knows_the_keys_of_its_messages_after_a_crash() {
-    let mut cluster = Setup::new().start(1);
+on_both_hosts!(a_classic_queue_knows_the_keys_of_its_messages_after_a_crash);
+fn a_classic_queue_knows_the_keys_of_its_messages_after_a_crash(host: Host) {
+    let mut cluster = Setup::new().start(fewest_nodes(host));
     let publish = format!(
         "import pika
 channel = pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', {})).channel()
@@ -54,8 +64,10 @@ for key, mode in [('a', 1), ('b', 2), ('a', 2)]:
         cluster[0].amqp_port()
     );
     Program::paste(&publish);
-    cluster[0].stop(Stop::Kill);
-    cluster.restart(0);
+    cluster.kill_all();
+    cluster.start_all();
     Program::paste(&publish);
-    assert_eq!(cluster[0].ctl_ok(&["-s", "list_queues", "messages", "messages_deduplicated"]).trim(), "2\t3");
+    // Only a group also remembers that it has dropped a duplicate before the crash.
+    let expected = if host == Host::Group { "2\t4" } else { "2\t3" };
+    assert_eq!(cluster[0].ctl_ok(&["-s", "list_queues", "messages", "messages_deduplicated"]).trim(), expected);
 }

@@ -20,7 +20,13 @@ impl Nodes {
     }
 
     fn start_with(setup: Setup, count: usize, lines: &str) -> Nodes {
-        let mut cluster = setup.line("auth_failure_delay = 10").lay_out(count);
+        let mut nodes = Nodes::lay_out(setup, count, lines);
+        nodes.cluster.start_all();
+        nodes
+    }
+
+    fn lay_out(setup: Setup, count: usize, lines: &str) -> Nodes {
+        let cluster = setup.line("auth_failure_delay = 10").lay_out(count);
         let ports = PortBlock::new();
         for index in 0..count {
             let tcp = ports.amqp(index);
@@ -28,7 +34,6 @@ impl Nodes {
             let listeners = format!("mqtt.listeners.tcp.1 = 127.0.0.1:{tcp}\nweb_mqtt.tcp.listener = 127.0.0.1:{web}");
             cluster[index].configure(|text| format!("{text}{listeners}\n{lines}\n"));
         }
-        cluster.start_all();
         Nodes { cluster, ports, count }
     }
 
@@ -52,6 +57,7 @@ impl Nodes {
 
 #[test]
 fn clients_work_on_any_node() {
+    // On a busy machine, the default would disconnect a client that does not read before a case has seen it held.
     let mut nodes = Nodes::start(3, "mqtt.tcp_listen_options.send_timeout = 120s");
     nodes.pass("connections,sessions,messages,shares,rights,retained,dots,interop,operations", &Value::Null);
     assert!(nodes.cluster.iter().any(|node| node.log().contains(STAR_HINT)));
@@ -100,6 +106,19 @@ fn a_durable_queue_keeps_and_syncs_the_messages_of_every_protocol() {
     nodes.pass("durability:hurries,durability:before_the_kill", &extra);
     nodes.cluster.flush();
     nodes.pass("durability:after_the_kill", &extra);
+}
+
+#[test]
+fn a_replicated_queue_keeps_even_the_transient_messages_of_every_protocol() {
+    let claim = PortBlock::new();
+    let stomp = claim.amqp(0);
+    let mut nodes = Nodes::lay_out(Setup::new().http(), 3, "");
+    nodes.cluster[0].configure(|text| format!("{text}stomp.listeners.tcp.1 = 127.0.0.1:{stomp}\n"));
+    nodes.cluster.start_all();
+    let extra = json!({"stomp": stomp, "http": nodes.cluster.http_port(0)});
+    nodes.pass("durability:before_the_kill", &extra);
+    nodes.cluster.flush();
+    nodes.pass("durability:replicas_have_kept", &extra);
 }
 
 #[test]

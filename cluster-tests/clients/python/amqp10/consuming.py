@@ -5,11 +5,11 @@ import time
 import pytest
 from proton import Delivery, Described, Message, int32, symbol, timestamp, ulong
 
-from amqp10.case import Case, becomes, both_types, equal
+from amqp10.case import Case, all_kinds, becomes, equal
 from amqp10.raw import SETTLED, Pair, make
 
 
-@both_types
+@all_kinds
 def test_echo_and_drain(case):
     raw = case.raw()
     link = raw.receiver(case.queue(messages=3))
@@ -24,7 +24,7 @@ def test_echo_and_drain(case):
     equal((raw.echo(link, count=100, credit=1).available, raw.bodies(link, 4)), (1, [0, 1, 2, 0]))
 
 
-@both_types
+@all_kinds
 def test_a_drain_waits_behind_a_closed_window(case):
     raw = case.raw(window=0)
     raw.flow(handle=raw.receiver(case.queue(messages=1)), credit=-1, drain=True)
@@ -37,7 +37,7 @@ def test_a_drain_waits_behind_a_closed_window(case):
     equal([raw.frame().kind, raw.frame().drain], ["transfer", True])
 
 
-@both_types
+@all_kinds
 def test_a_backlog_behind_a_closed_window_arrives_in_order(case):
     raw, address = case.raw(window=0), case.queue()
     for number in range(40):
@@ -52,7 +52,7 @@ def test_a_backlog_behind_a_closed_window_arrives_in_order(case):
     equal(raw.echo(raw.receiver(address), credit=1).count, 0)
 
 
-@both_types
+@all_kinds
 def test_credit_can_be_taken_back(case):
     raw = case.raw()
     link = raw.receiver(case.queue(messages=5), 10)
@@ -69,7 +69,7 @@ def settle(receiver, state, **fields):
     receiver.settle(state)
 
 
-@both_types
+@all_kinds
 def test_outcomes_and_delivery_counts(case):
     connection, address = case.proton(), case.queue(dead_letter_exchange="", dead_letter_routing_key="dead")
     sender = connection.create_sender(address)
@@ -120,7 +120,7 @@ def test_modified_can_delay_a_message(case):
     equal((raw.echo(link, count=1, credit=5).credit, raw.bodies(link, 1)), (4, [1]))
 
 
-@both_types
+@all_kinds
 def test_detach_requeues_and_a_lost_connection_counts_as_a_failure(case):
     address, raw, other = case.queue(messages=6), case.raw(), case.raw(2)
     for client, count, closed in [(raw, 0, True), (raw, 0, False), (raw, 0, None), (other, 1, True)]:
@@ -134,7 +134,7 @@ def test_detach_requeues_and_a_lost_connection_counts_as_a_failure(case):
             equal(bool(client.expect("detach").closed), closed)
 
 
-@both_types
+@all_kinds
 def test_one_disposition_spans_links_and_unknown_ids(case):
     raw = case.raw()
     for name in "ab":
@@ -147,7 +147,7 @@ def test_one_disposition_spans_links_and_unknown_ids(case):
     becomes(lambda: (case.depth("a"), case.depth("b")), (0, 1))
 
 
-@both_types
+@all_kinds
 def test_a_message_too_large_for_its_link_stays_in_the_queue(case):
     raw, address = case.raw(), case.queue(messages=1)
     raw.receiver(address, 1, max_size=ulong(10), mode=SETTLED)
@@ -155,7 +155,7 @@ def test_a_message_too_large_for_its_link_stays_in_the_queue(case):
     equal(raw.message(raw.receiver(address, 1)).delivery_count, 0)
 
 
-@both_types
+@all_kinds
 def test_a_single_active_consumer_is_told_before_its_first_message(case):
     address, first, second = case.queue(messages=1, single_active_consumer=True), case.raw(0), case.raw()
     active, waiting = first.receiver(address, 5), second.receiver(address)
@@ -179,7 +179,7 @@ def test_a_higher_priority_takes_over_once_deliveries_are_settled(case):
     equal(raw.bodies(high, 1), [1])
 
 
-@both_types
+@all_kinds
 def test_the_consumer_timeout(case):
     raw = case.raw()
     link = raw.receiver(case.queue(messages=1), 5, properties={symbol("rabbitmq:consumer-timeout"): 500})

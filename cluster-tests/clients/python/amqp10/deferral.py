@@ -5,7 +5,7 @@ import time
 from harness.ctl import run_ctl
 from proton import UNDESCRIBED, Array, Data, symbol, timestamp
 
-from amqp10.case import becomes, equal
+from amqp10.case import becomes, both_hosts, equal
 
 TOKENS = symbol("rabbitmq:deferral-tokens")
 TOKEN = symbol("x-opt-deferral-token")
@@ -89,6 +89,7 @@ def test_invalid_tokens_are_refused_and_lose_nothing(case):
     becomes(case.depth, 1)
 
 
+@both_hosts
 def test_a_classic_queue_ignores_an_invalid_token(case):
     raw = case.raw()
     link = raw.receiver(case.queue(messages=1, queue_type="classic"), 2)

@@ -79,6 +79,8 @@ class Load(MessagingHandler):
 
 
 def test_killing_the_leader_under_load_loses_nothing(case):
+    # This queue is to be down with its node.
+    case.keep_one_copy("^classic$")
     raw, classic = case.raw(), case.queue("classic")
     manage, sender, receiver = Pair(raw), raw.sender(classic), raw.receiver(classic, 1)
     manage("GET", case.queue(queue_type="quorum"))
@@ -98,6 +100,8 @@ def test_killing_the_leader_under_load_loses_nothing(case):
 
 
 def test_a_queue_without_a_majority_stalls_only_its_own_links(case):
+    # The classic queue must still serve on the last node. The first node is dead by now.
+    case.keep_one_copy(node=1)
     case.channel, raw = case.pika(1), case.raw()
     slow, fast = raw.sender(case.queue("slow", queue_type="quorum")), raw.sender(case.queue())
     manage, receiver = Pair(raw), raw.receiver("/queues/q", 1000)

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from proton import symbol, uint, ulong
 
-from amqp10.case import Case, becomes, both_types, equal
+from amqp10.case import Case, all_kinds, becomes, equal
 from amqp10.raw import BODY, UNSETTLED, Pair, encode, make, properties, section
 
 QUORUM = {"arguments": {"x-queue-type": "quorum"}}
@@ -95,7 +95,7 @@ def test_statuses(case):
     equal((manage("PUT", "/queues/n"), f"'{case.vhost}' (1)" in manage.body), (403, True))
 
 
-@both_types
+@all_kinds
 def test_names_with_special_characters(case):
     raw, name = case.raw(), "my queue ~!@#$%^&*()_+🙈/;=?\"'[]"
     manage, part = Pair(raw), quote(name, safe="")

@@ -7,11 +7,11 @@ import zlib
 import pika
 from proton import Message, symbol, ulong
 
-from amqp10.case import both_types, equal
+from amqp10.case import all_kinds, equal
 from amqp10.raw import BODY, decode, section
 
 
-@both_types
+@all_kinds
 def test_the_bare_message_arrives_byte_for_byte_also_as_a_dead_letter(case):
     raw, address = case.raw(), case.queue(dead_letter_exchange="", dead_letter_routing_key="dead")
     sources = [address, case.queue("dead"), case.queue("stream", queue_type="stream")]
@@ -29,7 +29,7 @@ def test_the_bare_message_arrives_byte_for_byte_also_as_a_dead_letter(case):
             raw.settle(frame.id, outcome="rejected")
 
 
-@both_types
+@all_kinds
 def test_a_large_message_is_split_to_the_frame_size(case):
     address, body = case.queue(), random.Random(1).randbytes(10_000_000)
     case.proton().create_sender(address).send(Message(body, inferred=True, durable=True))
@@ -81,7 +81,7 @@ AMQP091 = pika.BasicProperties(
 )
 
 
-@both_types
+@all_kinds
 def test_properties_convert_in_both_directions(case):
     connection, address, copy = case.proton(), case.queue(), case.queue("copy")
     connection.create_sender(address).send(Message(b"body", inferred=True, annotations=ANNOTATIONS, **AMQP10))

@@ -2,7 +2,7 @@
 
 from proton import symbol, ubyte
 
-from amqp10.case import Case, becomes, both_types, equal
+from amqp10.case import Case, all_kinds, becomes, equal
 from amqp10.raw import BODY, SETTLED, UNSETTLED, encode, make, properties, section
 
 
@@ -105,7 +105,7 @@ def test_bad_transfers_detach_only_their_link(case):
     equal(case.depth(), 0)
 
 
-@both_types
+@all_kinds
 def test_outcomes_are_ranges_and_all_counters_wrap(case):
     raw = case.raw(first_id=-250)
     link, sent, covered, frames = raw.sender(case.queue(), count=-250), [], [], 0
@@ -135,7 +135,7 @@ def test_credit_grows_while_the_queue_keeps_up(case):
     becomes(case.depth, raw.next_id)
 
 
-@both_types
+@all_kinds
 def test_a_full_queue_rejects_with_its_name(case):
     raw = case.raw()
     link = raw.sender(case.queue(max_length=1, overflow="reject-publish"))
@@ -143,7 +143,7 @@ def test_a_full_queue_rejects_with_its_name(case):
     equal((error.condition, error.info), ("amqp:resource-limit-exceeded", {"queue": "q", "reason": "maxlen"}))
 
 
-@both_types
+@all_kinds
 def test_deleting_a_node_detaches_its_links(case):
     raw, address = case.raw(), case.queue()
     case.channel.exchange_declare("x")

@@ -5,7 +5,7 @@ import contextlib
 import rabbitmq_amqp_python_client as client
 from rabbitmq_amqp_python_client.qpid.proton.utils import SendException
 
-from amqp10.case import becomes, both_types, equal
+from amqp10.case import all_kinds, becomes, equal
 
 
 def connect(case):
@@ -38,7 +38,7 @@ class Collector(client.AMQPMessagingHandler):
         return list(self.bodies)
 
 
-@both_types
+@all_kinds
 def test_declare_publish_consume_purge_and_delete(case):
     connection, quorum = connect(case), case.kind == "quorum"
     management = connection.management()
@@ -47,7 +47,7 @@ def test_declare_publish_consume_purge_and_delete(case):
     management.declare_queue(queue)
     info, names = management.queue_info("q"), [node["name"] for node in case.nodes]
     equal((info.queue_type.value, info.arguments["x-max-length"]), (case.kind, 5000))
-    equal((info.leader, sorted(info.members)), (names[1], sorted(names) if quorum else names[1:2]))
+    equal((info.leader, sorted(info.members)), (names[1], names[1:2] if case.has_one_copy else sorted(names)))
     publisher, bodies = connection.publisher("/queues/q"), [b"%d" % n for n in range(1000)]
     equal({publisher.publish(client.Message(body=b)).remote_state for b in bodies}, {client.OutcomeState.ACCEPTED})
     publisher.close()

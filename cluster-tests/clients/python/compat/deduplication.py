@@ -55,12 +55,30 @@ def test_a_policy_makes_a_classic_queue_learn_the_keys_that_it_has(case):
     assert case.depth() == 1
 
 
+@pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="a group does not read the keys of messages that it already has")
+def test_a_policy_makes_a_mirrored_queue_learn_the_keys_that_it_has(case):
+    mirrors = {"ha-mode": "all"}
+    change(case, "PUT", "policies/{}/p", {"pattern": "", "definition": mirrors})
+    case.queue(queue_type="classic")
+    send(case, "first", deduplication_header="k")
+    change(case, "PUT", "policies/{}/p", {"pattern": "", "definition": mirrors | {"x-message-deduplication": True}})
+
+    def drops_duplicates():
+        send(case, "probe", deduplication_header="probe")
+        return case.queues("messages_deduplicated")["q"] > 0
+
+    becomes(drops_duplicates, True)
+    send(case, "second", deduplication_header="k")
+    if "second" in bodies(case, case.depth()):
+        pytest.fail("the queue has two messages with one key")
+
+
 def test_a_queue_keeps_its_keys_when_it_stops_being_mirrored(case):
     change(case, "PUT", "policies/{}/ha", {"pattern": "", "definition": {"ha-mode": "all"}})
     case.queue(queue_type="classic", message_deduplication=True)
     for body in ["first", "second"]:
         send(case, body, deduplication_header="k")
-    change(case, "DELETE", "policies/{}/ha")
+    change(case, "PUT", "policies/{}/ha", {"pattern": "", "definition": {"ha-mode": "exactly", "ha-params": 1}})
     becomes(lambda: json.load(call(case, "GET", "queues/{}/q")).get("members", []), [])
     becomes(lambda: case.queues("deduplication_keys"), {"q": 1})
     send(case, "third", deduplication_header="k")

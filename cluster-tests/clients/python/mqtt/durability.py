@@ -85,12 +85,22 @@ def test_before_the_kill_every_protocol_publishes(case: Case) -> None:
     becomes(lambda: [case.queues("messages")[kind] for kind in ["classic", "quorum"]], [0, 0])
 
 
-def test_after_the_kill_only_what_said_that_it_is_transient_is_gone(case: Case) -> None:
+def delivery_modes(case: Case) -> dict[bytes, int | None]:
+    """Takes all that the queue has kept."""
     case.vhost = "/"
     found = {}
     while (got := case.channel.basic_get("kept", auto_ack=True))[0]:
         found[got[2]] = got[1].delivery_mode
-    equal(found, KEPT)
+    return found
+
+
+def test_after_the_kill_only_what_said_that_it_is_transient_is_gone(case: Case) -> None:
+    equal(delivery_modes(case), KEPT)
+
+
+def test_replicas_have_kept_every_message(case: Case) -> None:
+    modes = delivery_modes(case)
+    equal((modes.keys() - KEPT.keys(), {body: modes.get(body, "lost") for body in KEPT}), (set(TRANSIENT), KEPT))
 
 
 def test_only_a_confirm_or_a_commit_hurries_a_sync(case: Case) -> None:

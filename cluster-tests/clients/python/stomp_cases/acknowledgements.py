@@ -4,10 +4,11 @@ from .case import Case, equal
 
 
 def test_what_an_ack_leaves_returns_when_the_client_disconnects(case: Case) -> None:
-    for kind in ("classic", "quorum"):
+    case.keep_one_copy("^local-")
+    for kind, queue_type in [("classic", "classic"), ("local", "classic"), ("quorum", "quorum")]:
         for mode, rest in [("client", "c"), ("client-individual", "ac")]:
             first, second, name = case.client(0), case.client(1), f"{kind}-{mode}"
-            first.send(f"/queue/{name}", *"abc", x_queue_type=kind)
+            first.send(f"/queue/{name}", *"abc", x_queue_type=queue_type)
             first.subscribe(f"/queue/{name}", ack=mode)
             first.call("ack", [first.get() for _ in "abc"][1].headers["ack"])
             first.close()

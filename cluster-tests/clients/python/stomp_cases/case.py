@@ -93,6 +93,10 @@ class Case(ExitStack):
         self.permit(name, **patterns)
         return {"login": name, "passcode": "secret"}
 
+    def keep_one_copy(self, pattern: str) -> None:
+        """Keeps the matching classic queues in the local store of the node that declares them."""
+        self.api("PUT", "policies/{}/one-copy", {"pattern": pattern, "definition": {"ha-mode": "exactly", "ha-params": 1}})
+
     def queues(self) -> dict[str, dict[str, Any]]:
         return {found["name"]: found for found in self.api("GET", "queues/{}")}
 

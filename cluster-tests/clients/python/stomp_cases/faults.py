@@ -12,6 +12,8 @@ WINDOW, MESSAGES = 200, 2000
 
 
 def test_without_a_majority_receipts_wait_and_a_client_that_leaves_is_released(case: Case) -> None:
+    # This queue must still serve while the other nodes stand still.
+    case.keep_one_copy("^local$")
     sender, leaver = case.raw(heart_beat="0,1000"), case.raw()
     sender.call("SEND", destination="replicated", x_queue_type="quorum")
     leaver.call("SEND", destination="/amq/queue/replicated")

@@ -8,8 +8,10 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use client::{Client, TIMEOUT, name};
-use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, wait_for};
+use warren_cluster_tests::{Cluster, Host, Node, Program, Setup, Stop, on_both_hosts, wait_for};
 use warren_proto::amqp091::*;
+
+use crate::queues::hosts::fewest_nodes;
 
 const KINDS: [&str; 2] = ["classic", "quorum"];
 
@@ -22,9 +24,9 @@ fn add_user(node: &Node, user: &str) {
     node.ctl_ok(&["set_permissions", user, ".*", ".*", ".*"]);
 }
 
-#[test]
-fn transactions_commit_and_roll_back_on_both_queue_types() {
-    let cluster = Setup::new().line("max_transaction_size = 8MiB").start(2);
+on_both_hosts!(transactions_commit_and_roll_back_on_both_queue_types);
+fn transactions_commit_and_roll_back_on_both_queue_types(host: Host) {
+    let cluster = Setup::new().line("max_transaction_size = 8MiB").start(fewest_nodes(host).max(2));
     Program::python("amqp091/transactions.py").arg("--ports", cluster.ports()).pass();
 }
 
@@ -83,9 +85,9 @@ fn fill(node: &Node, queue: &str, kind: &str) {
     assert_eq!(client.stats(queue).message_count, 200);
 }
 
-#[test]
-fn a_client_that_does_not_read_can_still_publish_and_make_requests() {
-    let cluster = Cluster::shared(1);
+on_both_hosts!(a_client_that_does_not_read_can_still_publish_and_make_requests);
+fn a_client_that_does_not_read_can_still_publish_and_make_requests(host: Host) {
+    let cluster = Cluster::shared(fewest_nodes(host));
     for kind in KINDS {
         let mut observer = guest(&cluster[0]);
         let output = format!("{kind}-output");
@@ -121,9 +123,9 @@ fn an_operator_can_close_a_client_that_does_not_read() {
     }
 }
 
-#[test]
-fn teardown_succeeds_whatever_became_of_the_queue() {
-    let mut cluster = Cluster::start(3);
+on_both_hosts!(teardown_succeeds_whatever_became_of_the_queue);
+fn teardown_succeeds_whatever_became_of_the_queue(host: Host) {
+    let mut cluster = Setup::new().host(host).start(3);
     let mut home = guest(&cluster[0]);
     let mut other = guest(&cluster[2]);
     let mut client = guest(&cluster[1]);
@@ -177,9 +179,9 @@ fn a_client_that_closes_its_connection_closes_the_socket_first() {
     assert_eq!(client.socket.read(&mut [0]).unwrap(), 0);
 }
 
-#[test]
-fn changes_reach_open_channels() {
-    let cluster = Cluster::shared(1);
+on_both_hosts!(changes_reach_open_channels);
+fn changes_reach_open_channels(host: Host) {
+    let cluster = Cluster::shared(fewest_nodes(host));
     let node = &cluster[0];
     add_user(node, "app");
     global_prefetch_changes(node);
