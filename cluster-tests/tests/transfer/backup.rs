@@ -145,3 +145,9 @@ fn messages_are_exported_imported_and_salvaged() {
     site.cluster.restart(0);
     site.pass(&files, "salvage:quarantine");
 }
+
+/// The test above has one node, where classic queues have no replicas.
+#[test]
+fn messages_of_replicated_classic_queues_are_exported_and_imported() {
+    Site::start(Setup::new(), 3).pass(&TempDir::new().unwrap(), "lines");
+}

@@ -7,20 +7,25 @@ use std::time::Duration;
 use lapin::options::BasicPublishOptions;
 use serde_json::{Value, json};
 use warren_cluster_tests::{
-    Cluster, Node, PortBlock, Program, Pytest, Setup, Stop, amqp, scaled, wait_for, warren_binary,
+    Cluster, Host, Node, PortBlock, Program, Pytest, Setup, Stop, amqp, on_both_hosts, scaled, wait_for, warren_binary,
 };
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_features::{Features, Scale};
 
 use crate::harness::rabbitmq::RabbitMq;
 use crate::network::pki::Pki;
+use crate::queues::hosts::fewest_nodes;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Federation tells clusters apart by their names, and those of the tests would all be named after the node `w1`.
 fn setup(name: &str) -> Setup {
-    let setup = Setup::new().http().shovels().line(&format!("cluster_name = {name}")).line("event_exchange.vhost = /");
-    let setup = setup.line("shovel.min_delete_after_duration = 15");
-    setup.line("auth_failure_delay = 10").line("consumer_disconnected_timeout = 2000")
+    Setup::new().http().shovels().line(&format!("cluster_name = {name}")).line("auth_failure_delay = 10")
+}
+
+/// A cluster for the cases of `shovels` and `federation`. They read events, and a key of the event exchange turns it on.
+fn start_with_events(name: &str, nodes: usize) -> Cluster {
+    setup(name).line("event_exchange.vhost = /").line("shovel.min_delete_after_duration = 15").start(nodes)
 }
 
 fn start(name: &str, nodes: usize) -> Cluster {
@@ -90,14 +95,14 @@ fn await_status(node: &Node, column: &str, expected: &str) {
 
 #[test]
 fn shovels_and_links_forward_messages() {
-    let home = start("home", 3);
+    let home = start_with_events("home", 3);
     suite(&home, describe(&start("peer", 1)), "shovels,federation,faults");
     assert!(home.iter().any(|node| node.log().contains("raising src-delete-after-duration")));
 }
 
-#[test]
-fn transfer_and_cutover_lose_nothing() {
-    suite(&start("same", 1), describe(&start("same", 1)), "transfer,cutover");
+on_both_hosts!(transfer_and_cutover_lose_nothing);
+fn transfer_and_cutover_lose_nothing(host: Host) {
+    suite(&start("same", fewest_nodes(host)), describe(&start("same", 1)), "transfer,cutover");
 }
 
 #[test]
@@ -123,7 +128,7 @@ fn a_restart_is_reported_only_for_the_messages_of_a_link_that_it_endangers() {
     let plan = home.directory().join("plan.json");
     std::fs::write(&plan, json!({"source": addresses(&peer), "target": addresses(&home)}).to_string()).unwrap();
     let cutover = || {
-        let options = ["--until", "federation", "--vhost", "/", "--on-conflict", "skip", "--wait", "60"];
+        let options = ["--until", "federation", "--vhost", "/", "--wait", "60"];
         let output =
             Command::new(warren_binary()).args(["migrate", "cutover"]).arg(&plan).args(options).output().unwrap();
         (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
@@ -187,9 +192,9 @@ fn a_tool_for_files_accounts_for_every_message() {
     suite(&start("home", 1), describe(&start("peer", 1)), "files");
 }
 
-#[test]
-fn a_backup_does_not_warn_of_a_node_that_stopped_with_nothing_to_pass_on() {
-    let mut cluster = Setup::new().start(3);
+on_both_hosts!(a_backup_does_not_warn_of_a_node_that_stopped_with_nothing_to_pass_on);
+fn a_backup_does_not_warn_of_a_node_that_stopped_with_nothing_to_pass_on(host: Host) {
+    let mut cluster = Setup::new().host(host).start(3);
     Program::paste(&format!(
         "import pika
 channel = pika.BlockingConnection(pika.ConnectionParameters('127.0.0.1', {})).channel()
@@ -251,14 +256,14 @@ fn draw_queue(rng: &mut fastrand::Rng, name: &str) -> Value {
     })
 }
 
-#[test]
-fn drawn_queues_come_back_from_each_tool_as_their_twins_are() {
+on_both_hosts!(drawn_queues_come_back_from_each_tool_as_their_twins_are);
+fn drawn_queues_come_back_from_each_tool_as_their_twins_are(host: Host) {
     let seed = std::env::var("WARREN_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("WARREN_TEST_SEED={seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
     let queues: Value = (0..scaled(8, 16)).map(|number| draw_queue(&mut rng, &format!("q{number}"))).collect();
 
-    let home = start("home", 1);
+    let home = start("home", fewest_nodes(host));
     let peer = start("peer", 1);
     let file = home.directory().join("queues.json");
     std::fs::write(&file, queues.to_string()).unwrap();
@@ -508,13 +513,21 @@ fn the_commands_of_the_manual_run() {
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_3_13_is_cut_over() {
-    suite(&start("home", 3), RabbitMq::start("3.13.7", "rabbit3").describe(), "federation,transfer:drained,cutover");
+    suite(
+        &start_with_events("home", 3),
+        RabbitMq::start("3.13.7", "rabbit3").describe(),
+        "federation,transfer:drained,cutover",
+    );
 }
 
 #[test]
 #[ignore = "installs and runs RabbitMQ: part of make test-full"]
 fn rabbitmq_4_2_is_the_other_side() {
-    suite(&start("home", 1), RabbitMq::start("4.2.5", "rabbit1").describe(), "shovels,federation,transfer,cutover");
+    suite(
+        &start_with_events("home", 1),
+        RabbitMq::start("4.2.5", "rabbit1").describe(),
+        "shovels,federation,transfer,cutover",
+    );
 }
 
 #[test]

@@ -29,7 +29,11 @@ struct Region {
 
 impl Region {
     fn start(name: &'static str, count: usize, files: &Path) -> Region {
-        let mut cluster = Setup::new().named(name).http().shovels().lay_out(count);
+        Region::start_with(Setup::new().named(name), count, files)
+    }
+
+    fn start_with(setup: Setup, count: usize, files: &Path) -> Region {
+        let mut cluster = setup.http().shovels().lay_out(count);
         let clients = PortBlock::new();
         let https = PortBlock::new();
         for (index, node) in cluster.iter().enumerate() {
@@ -41,9 +45,8 @@ impl Region {
                     "management.ssl.certfile = {0}/node.pem\nmanagement.ssl.keyfile = {0}/node.key",
                     files.display()
                 ),
-                "standby.replication.operating_mode = upstream\n".to_owned(),
             ];
-            node.configure(|text| text + &lines.join("\n"));
+            node.configure(|text| text + &lines.join("\n") + "\n");
         }
         cluster.start_all();
         Region { cluster, clients, https }
@@ -92,7 +95,9 @@ fn changed_arguments_outlast_a_new_replica_a_kill_a_restore_and_a_promotion() {
 fn two_clusters_follow_each_other_through_planned_and_unplanned_promotions() {
     let files = directory_with_certificates();
     let mut east = Region::start("east", 3, files.path());
-    let mut west = Region::start("west", 1, files.path());
+    // A step expects this key of Tanzu RabbitMQ to draw a hint at the command that replaces it.
+    let from_tanzu = Setup::new().named("west").line("standby.replication.operating_mode = upstream");
+    let mut west = Region::start_with(from_tanzu, 1, files.path());
     let pass = |east: &Region, west: &Region, steps: &str| {
         Pytest::new("standby", steps)
             .arg("--nodes", json!({"east": east.describe(), "west": west.describe()}))

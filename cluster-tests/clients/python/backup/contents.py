@@ -48,6 +48,8 @@ def mixed(site: Site, name: str) -> None:
 
 def fill_queues(site: Site) -> None:
     site.declare("dead", "quorum")
+    # The other classic queues have a policy's replicas or their default ones.
+    site.keep_one_copy("single", "^(classic|held-local)$")
     site.run("ctl", "set_policy", "mirrors", "^mirrored$", '{"ha-mode": "all"}')
     for name, kind, arguments in [("classic", "classic", {"max_priority": 9}), ("quorum", "quorum", {}), ("mirrored", "classic", {})]:
         site.declare(name, kind, dead_letter_exchange="", dead_letter_routing_key="dead", **arguments)
@@ -59,9 +61,9 @@ def fill_queues(site: Site) -> None:
     for name in (ODD_NAME, "", "paused"):
         site.publish(site.declare(name, "classic"), ["named"])
     site.run("queues", "pause", "paused")
-    for kind in ("classic", "quorum"):
-        site.publish(site.declare(f"held-{kind}", kind), "abc")
-        assert get_within(site.channel, f"held-{kind}", WAIT)
+    for name, kind in [("held-local", "classic"), ("held-classic", "classic"), ("held-quorum", "quorum")]:
+        site.publish(site.declare(name, kind), "abc")
+        assert get_within(site.channel, name, WAIT)
     site.publish(site.declare("groups", "quorum", message_groups=True), "abc", headers={"x-group-id": "g"})
 
 
@@ -200,6 +202,7 @@ def fill(site: Site) -> None:
     site.run("ctl", "add_user", "app", "app")
     site.run("ctl", "set_permissions", "-p", "shop", "guest", ".*", ".*", ".*")
     site.run("ctl", "set_permissions", "-p", "shop", "app", "", "", ".*")
+    site.keep_one_copy("single", "^orders$", "shop", node=1)
     shop = site.connect(1, virtual_host="shop")
     shop.confirm_delivery()
     shop.queue_declare("orders", durable=True)

@@ -32,10 +32,10 @@ def test_another_node_takes_over_when_the_owner_is_killed(site: Site, bucket: Bu
     os.kill(owner["pid"], signal.SIGKILL)
     site.nodes.remove(owner)
 
-    # The classic queue may have been on that node, in which case the backup has a warning.
+    # Every queue has a majority of its replicas on the other nodes.
     successor = next_run(bucket, "last")
     assert successor["node"] != run["node"]
-    assert bucket.backups()[-1]["state"] == ("warnings" if successor["error"] else "clean"), successor
+    assert bucket.backups()[-1]["state"] == "clean", successor
 
 
 def test_the_schedule_outlasts_a_rolling_restart(site: Site, bucket: Bucket) -> None:

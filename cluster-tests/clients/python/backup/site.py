@@ -57,6 +57,11 @@ class Site:
         named = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
         return self.channel.queue_declare(queue, durable=True, arguments={"x-queue-type": kind, **named}).method.queue
 
+    def keep_one_copy(self, name: str, pattern: str, vhost: str = "/", node: int = 0) -> None:
+        """Keeps classic queues in the local store of `node`, which declares them, unless another policy matches them."""
+        definition = '{"ha-mode": "exactly", "ha-params": 1}'
+        self.run("ctl", "set_policy", "-p", vhost, name, pattern, definition, "--priority=-1", node=node)
+
     def publish(self, key: str, bodies: Iterable[bytes | str], exchange: str = "", **properties: Any) -> None:
         with self.channel.connection.channel() as channel:
             channel.tx_select()

@@ -17,6 +17,8 @@ from backup import contents
 from backup.site import KINDS, UNAVAILABLE, WAIT, Line, Site, same
 
 BACKLOG = 600
+# The type of each queue under load.
+BUSY = {"busy-local": "classic"} | {f"busy-{kind}": kind for kind in KINDS}
 
 
 def numbered(number: int) -> str:
@@ -29,14 +31,15 @@ class Load:
     def __init__(self, site: Site) -> None:
         self.confirmed, self.stop, self.channel = BACKLOG, threading.Event(), site.connect(1)
         self.channel.confirm_delivery()
-        for kind in KINDS:
-            site.channel.queue_bind(site.declare(f"busy-{kind}", kind), "amq.fanout")
+        site.keep_one_copy("busy", "^busy-local$")
+        for queue, kind in BUSY.items():
+            site.channel.queue_bind(site.declare(queue, kind), "amq.fanout")
         site.publish("", map(numbered, range(BACKLOG)), "amq.fanout")
 
     def run(self) -> None:
         while not self.stop.is_set():
             self.channel.basic_publish("amq.fanout", "", numbered(self.confirmed), pika.BasicProperties(delivery_mode=2))
-            for queue in ("busy-classic", "busy-quorum"):
+            for queue in ("busy-local", "busy-classic", "busy-quorum"):
                 method, _, body = get_within(self.channel, queue, WAIT)
                 assert int(body) == self.confirmed - BACKLOG and not method.redelivered
                 self.channel.basic_ack(method.delivery_tag)
@@ -60,7 +63,7 @@ def test_a_cluster_is_backed_up_under_load(site: Site) -> None:
     for queue in declare_on_second_node(site):
         site.channel.queue_delete(queue)
     lines, load, backup = quiet_queues(site), Load(site), site.files / "backup"
-    for name in ("held-classic", "held-quorum"):
+    for name in ("held-local", "held-classic", "held-quorum"):
         assert [line["state"] for line in lines["/", name]] == ["unacknowledged", "ready", "ready"]
     assert lines["/", "trimmed"][0]["offset"] > 0
     assert [name for (_, name), found in lines.items() if not found] == ["mqtt-subscription-workerqos1", "unwritten"]
@@ -84,6 +87,7 @@ def test_a_cluster_is_backed_up_under_load(site: Site) -> None:
 def declare_on_second_node(site: Site) -> list[str]:
     """Queues with a dead-letter exchange that no other node has, named as a warning names their kinds."""
     kinds = {"replicated queue": {"x-queue-type": "quorum", "x-quorum-initial-group-size": 1}, "classic queue": {"x-queue-type": "classic"}}
+    site.keep_one_copy("lone", "^classic queue$", node=1)
     channel = site.connect(1)
     for name, arguments in kinds.items():
         channel.queue_declare(name, durable=True, arguments=arguments | {"x-dead-letter-exchange": "amq.fanout"})
@@ -123,10 +127,10 @@ def test_everything_is_restored(site: Site) -> None:
     for name in ("delayed", "amq.delayed.later", "amq.delayed.amq.topic"):
         # A delay that began again would end later by all the time since its publish.
         assert abs(restored["/", name][-1]["due_at"] - lines["/", name][-1]["due_at"]) < 1000
-    for kind in KINDS:
-        numbers = [int(line["payload"]) for line in site.export(f"busy-{kind}")]
+    for queue, kind in BUSY.items():
+        numbers = [int(line["payload"]) for line in site.export(queue)]
         assert numbers == list(range(numbers[0], numbers[-1] + 1)) and numbers[-1] >= confirmed - 1
-        assert numbers[0] == 0 if kind == "stream" else BACKLOG <= len(numbers) <= BACKLOG + 2, (kind, len(numbers))
+        assert numbers[0] == 0 if kind == "stream" else BACKLOG <= len(numbers) <= BACKLOG + 2, (queue, len(numbers))
     for name, found in seen_by_clients(site).items():
         assert found == seen[name], (name, [str(pair)[:600] for pair in zip(found, seen[name], strict=False) if pair[0] != pair[1]][:2])
     contents.check_mqtt(site)

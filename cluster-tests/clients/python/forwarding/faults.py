@@ -43,6 +43,8 @@ def test_a_blocked_destination_holds_bounded_memory(home: Site, peer: Site) -> N
 def test_a_source_is_not_empty_while_dead_letters_wait_in_an_outbox(home: Site, peer: Site) -> None:
     first, _, last = home.nodes
     home.use(last)
+    # The target is to be away with its node.
+    home.policy("^dead$", ha_mode="exactly", ha_params=1)
     home.queue("dead")
     home.use(first)
     home.fill("q", 1, x_queue_type="quorum", x_dead_letter_exchange="", x_dead_letter_routing_key="dead")

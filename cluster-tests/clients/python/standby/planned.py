@@ -78,7 +78,7 @@ def yields_behind_a_balancer(region: Region) -> bool:
 
 
 def test_the_primary_serves_again_if_an_uncovered_queue_fills_meanwhile(east: Region, west: Region) -> None:
-    east.http("PUT", "policies/%2F/plain", 201, '{"pattern": "^(wills|late|replies)$", "priority": 9, "definition": {"max-length": 9}}')
+    east.run("ctl", "set_policy", "plain", "^(wills|late|replies)$", '{"ha-mode": "exactly", "ha-params": 1}', "--priority", 9, node=0)
     east.channel.queue_bind(east.declare("wills", "classic"), "amq.topic", "will")
     east.declare("late", "classic")
     client = leave_will(east)

@@ -27,14 +27,16 @@ def test_a_promotion_is_interrupted(east: Region, west: Region) -> None:
     # A queue that is still mirrored at the crash would keep its messages, and stand in the way of the next planned promotion.
     west.run("ctl", "clear_policy", "all")
     rows = west.rows("list_queues", "name", "type", "policy", "messages")
-    plain = {row["name"] for row in rows if row["type"] == "classic" and not row["policy"] and row["messages"] != 0}
-    assert "paused" in plain, rows
+    plain = {row["name"] for row in rows if row["type"] == "classic" and row["policy"] == "single" and row["messages"] != 0}
+    assert "classic" in plain, rows
     assert eventually(lambda: plain <= {queue["name"] for queue in east.status()["uncovered_queues"]}, WAIT), plain
 
     west.http("PUT", "users/leaver", 201, '{"password": "leaver", "tags": "administrator"}')
     west.http("PUT", "vhosts/closed", 201)
     west.http("PUT", "global-parameters/retired", 201, '{"value": 1}')
     east.http("PUT", "users/on-call", 201, '{"password": "on-call", "tags": "administrator"}')
+    # East would give the queue replicas after its promotion, and it would then be covered.
+    west.keep_one_copy("uncovered", "^plain$")
     east.catch_up()
 
     west.publish(west.declare("plain", "classic"), ["not covered"])
