@@ -173,6 +173,14 @@ impl MemStore {
         inner.durable.groups.get(&group).map(|s| s.entries.values().cloned().collect()).unwrap_or_default()
     }
 
+    /// The bytes of a group's durable and staged entries, and of its snapshot.
+    pub fn stored_bytes(&self, group: GroupId) -> u64 {
+        let inner = self.inner.lock();
+        let Some(Stored { entries, staged, state, .. }) = inner.durable.groups.get(&group) else { return 0 };
+        let entries = entries.values().chain(staged.values().flat_map(BTreeMap::values));
+        (entries.map(|entry| entry.data.len()).sum::<usize>() + state.rest().len()) as u64 + state.block_bytes()
+    }
+
     /// The state of a group's durable snapshot, for checks.
     pub fn durable_state(&self, group: GroupId) -> SplitState {
         self.inner.lock().durable.groups.get(&group).map(|s| s.state.clone()).unwrap_or_default()

@@ -1,4 +1,7 @@
 //! What takes RocksDB's place on a simulated host: logs in memory, whose entries can be damaged on purpose.
+//!
+//! The logs take space on the host's disk, and judge their room by the real store's rules. Unlike that store, they write
+//! an entry only once, and free its space with the snapshot that drops it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,9 +11,11 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_files as fs;
+use warren_files::simulation::Disk;
 use warren_proto::ids::{GroupId, MemberUid};
 
 use super::quarantine::EXTENSION;
+use super::space::Space;
 use super::{Damage, Database, OnCorruption, Quarantined, Verified};
 use crate::driver::mem_store::MemStore;
 use crate::live_commands::LiveCommands;
@@ -43,8 +48,8 @@ pub struct Usage {
 struct Traffic {
     written: u64,
     read: u64,
-    /// Bytes that may still be written.
-    room: Option<u64>,
+    /// The bytes that each group takes on the disk.
+    stored: BTreeMap<GroupId, u64>,
 }
 
 fn size<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> u64 {
@@ -52,11 +57,6 @@ fn size<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> u64 {
 }
 
 impl Databases {
-    /// Lets each database write only so many more bytes. A write that needs more fails.
-    pub fn set_room(&self, room: Option<u64>) {
-        self.0.lock().values().for_each(|database| database.traffic.lock().room = room);
-    }
-
     /// Damages the entries of a group whose indexes `select` chooses, and returns how many are damaged then.
     pub fn damage(&self, path: &Path, group: GroupId, select: impl Fn(u64) -> bool) -> usize {
         let Some(Simulated { log, .. }) = self.0.lock().get(path).cloned() else { return 0 };
@@ -86,11 +86,13 @@ impl Databases {
             all.remove(path);
             create_durably(path, MARKER, &[]).map_err(|error| StoreError::Write(error.to_string()))?;
         }
-        let database =
-            all.entry(path.to_owned()).or_insert_with(|| Simulated { path: path.to_owned(), ..Simulated::default() });
+        let disk = Disk::current().expect("a simulated host opens the database");
+        let create = || Simulated { path: path.to_owned(), disk, ..Simulated::default() };
+        let database = all.entry(path.to_owned()).or_insert_with(create);
         // Recovery discards the entries of snapshots that were half received.
         database.log.crash(0);
-        Ok(Simulated { on_corruption: Arc::default(), ..database.clone() })
+        database.recount(database.log.groups()?.into_iter().map(|record| record.group));
+        Ok(Simulated { on_corruption: Arc::default(), disk_limit: Arc::default(), ..database.clone() })
     }
 }
 
@@ -100,13 +102,17 @@ fn create_durably(directory: &Path, name: &str, content: &[u8]) -> io::Result<()
     directory.parent().map_or(Ok(()), fs::sync_dir)
 }
 
+type DiskLimit = Box<dyn Fn() -> u64 + Send + Sync>;
+
 #[derive(Clone, Default)]
 pub(super) struct Simulated {
     path: PathBuf,
     log: Arc<MemStore>,
+    disk: Arc<Disk>,
     traffic: Arc<Mutex<Traffic>>,
-    /// Each process sets its own.
+    /// Each process sets its own hook and limit.
     on_corruption: Arc<OnceLock<OnCorruption>>,
+    disk_limit: Arc<OnceLock<DiskLimit>>,
 }
 
 impl Simulated {
@@ -124,13 +130,24 @@ impl Simulated {
         }
     }
 
-    fn count_write(&self, bytes: u64) -> Result<(), StoreError> {
-        let mut traffic = self.traffic.lock();
-        if let Some(room) = &mut traffic.room {
-            *room = room.checked_sub(bytes).ok_or_else(|| StoreError::Write("no space left on device".into()))?;
+    /// Takes the space for a write to a group, before the write has freed any.
+    fn count_write(&self, group: GroupId, bytes: u64) -> Result<(), StoreError> {
+        if !self.disk.has_space(|free| bytes <= free) {
+            return Err(StoreError::Write("no space left on device".into()));
         }
+        let mut traffic = self.traffic.lock();
         traffic.written += bytes;
+        *traffic.stored.entry(group).or_default() += bytes;
+        self.disk.charge(&self.path, traffic.stored.values().sum());
         Ok(())
+    }
+
+    /// Frees the space of what these groups have dropped.
+    fn recount(&self, groups: impl IntoIterator<Item = GroupId>) {
+        let stored = &mut self.traffic.lock().stored;
+        stored.extend(groups.into_iter().map(|group| (group, self.log.stored_bytes(group))));
+        stored.retain(|_, bytes| *bytes > 0);
+        self.disk.charge(&self.path, stored.values().sum());
     }
 }
 
@@ -141,6 +158,10 @@ impl Database for Simulated {
 
     fn has_lost_writes(&self) -> bool {
         false
+    }
+
+    fn follow_disk_limit(&self, limit: DiskLimit) {
+        let _ = self.disk_limit.set(limit);
     }
 
     fn on_corruption(&self, hook: OnCorruption) {
@@ -171,7 +192,7 @@ impl Database for Simulated {
         if self.member(group) != Some(member) {
             return Ok(0);
         }
-        self.count_write(size(entries))?;
+        self.count_write(group, size(entries))?;
         Ok(entries.iter().filter(|entry| self.log.replace(group, entry)).count() as u64)
     }
 
@@ -194,18 +215,33 @@ impl LogStore for Simulated {
     }
 
     fn write(&self, writes: &[Write]) -> Result<(), StoreError> {
-        let bytes = writes.iter().map(|write| match write {
-            Write::Append(_, entries) => size(entries.iter()),
-            Write::Snapshot(_, _, state) | Write::Install(_, _, state, _) => state.len() as u64,
-            Write::SplitSnapshot(group, _, state) => self.new_bytes(*group, state),
-            Write::Create(_) | Write::HardState(..) | Write::Membership(..) | Write::Delete(_) => 0,
-        });
-        self.count_write(bytes.sum())?;
-        self.log.write(writes)
+        for write in writes {
+            match write {
+                Write::Append(group, entries) => self.count_write(*group, size(entries.iter()))?,
+                Write::Snapshot(group, _, state) | Write::Install(group, _, state, _) => {
+                    self.count_write(*group, state.len() as u64)?;
+                }
+                Write::SplitSnapshot(group, _, state) => self.count_write(*group, self.new_bytes(*group, state))?,
+                Write::Create(_) | Write::HardState(..) | Write::Membership(..) | Write::Delete(_) => {}
+            }
+        }
+        self.log.write(writes)?;
+
+        self.recount(writes.iter().filter_map(|write| match write {
+            Write::Snapshot(group, ..) | Write::SplitSnapshot(group, ..) => Some(*group),
+            Write::Install(group, ..) | Write::Delete(group) => Some(*group),
+            Write::Create(_) | Write::Append(..) | Write::HardState(..) | Write::Membership(..) => None,
+        }));
+        Ok(())
     }
 
     fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
-        bytes == 0 || self.traffic.lock().room.is_none_or(|room| (bytes + waiting) as u64 <= room)
+        self.disk.has_space(|free| Space::of(free).has_room_for(bytes, waiting))
+    }
+
+    fn has_room_above_limit(&self, bytes: usize, waiting: usize) -> bool {
+        let limit = self.disk_limit.get().map_or(0, |limit| limit());
+        self.disk.has_space(|free| Space::of(free).has_room_above(limit, bytes, waiting))
     }
 
     fn entries(&self, group: GroupId, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Entry>, StoreError> {
@@ -224,6 +260,7 @@ impl LogStore for Simulated {
 
     fn retain(&self, group: GroupId, live: LiveCommands) {
         self.log.retain(group, live);
+        self.recount([group]);
     }
 
     fn snapshot(&self, group: GroupId) -> Result<Option<(SnapshotMeta, Bytes)>, StoreError> {
@@ -235,7 +272,7 @@ impl LogStore for Simulated {
     }
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {
-        self.count_write(size(entries))?;
+        self.count_write(group, size(entries))?;
         self.log.stage(group, snapshot_index, entries)
     }
 }

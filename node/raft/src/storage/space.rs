@@ -30,6 +30,12 @@ impl Space {
         Space(AtomicU64::new(u64::MAX))
     }
 
+    /// For a simulated database, which has nothing left to flush.
+    #[cfg(feature = "simulation")]
+    pub fn of(free: u64) -> Self {
+        Space(AtomicU64::new(free))
+    }
+
     fn spare(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -37,7 +37,7 @@ impl File {
         if !self.options.write && !self.options.append {
             return Err(Errno::BADF.into());
         }
-        self.disk.check_space(len.saturating_sub(inode.metadata().len))?;
+        self.disk.grow(len.saturating_sub(inode.metadata().len))?;
         Ok(inode)
     }
 

@@ -6,11 +6,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use warren_env::time::wall;
 
 use crate::Metadata;
+
+/// What a disk writes whole or not at all. A page has several sectors, so losing any sectors covers losing any pages.
+pub(super) const SECTOR_BYTES: usize = 512;
 
 type Entries = BTreeMap<OsString, Arc<Inode>>;
 
@@ -93,16 +97,11 @@ impl Inode {
         }
     }
 
-    /// Simulates a torn write: reverts to the last sync, but keeps a prefix of the unsynced bytes, whose length `kept`
-    /// chooses. A directory keeps its changes if `keeps_names` is set.
-    pub fn tear(&self, keeps_names: bool, kept: impl FnOnce(usize) -> usize) {
+    /// Goes back to the last sync, except for a random part of what was written since. A directory keeps its changes
+    /// if `keeps_names` is set.
+    pub fn tear(&self, keeps_names: bool, rng: &mut Rng) {
         match &self.content {
-            Content::File(data) => {
-                let Data { current, synced, clean_len, .. } = &mut *data.lock();
-                let end = *clean_len + kept(current.len() - *clean_len);
-                synced.resize(end.max(synced.len()), 0);
-                synced[*clean_len..end].copy_from_slice(&current[*clean_len..end]);
-            }
+            Content::File(data) => data.lock().write_back_partly(rng),
             Content::Directory { .. } if keeps_names => self.sync(),
             Content::Directory { .. } => {}
         }
@@ -129,6 +128,22 @@ fn copy_tail(from: &[u8], to: &mut Vec<u8>, equal_len: &mut usize) {
 }
 
 impl Data {
+    /// Saves a random length and random sectors, since a disk orders neither before a sync. Where the length covers a
+    /// sector that is not saved, that sector has its old content, or zeroes beyond the old end.
+    fn write_back_partly(&mut self, rng: &mut Rng) {
+        let Data { current, synced, clean_len, .. } = self;
+        let shorter = current.len().min(synced.len());
+        let longer = current.len().max(synced.len());
+        synced.resize(if rng.bool() { current.len() } else { rng.usize(shorter..=longer) }, 0);
+
+        let saved_share = [0.2, 0.5, 0.9, 1.0][rng.usize(..4)];
+        let sectors = synced.chunks_mut(SECTOR_BYTES).zip(current.chunks(SECTOR_BYTES));
+        for (old, new) in sectors.skip(*clean_len / SECTOR_BYTES).filter(|_| rng.f64() < saved_share) {
+            let len = old.len().min(new.len());
+            old[..len].copy_from_slice(&new[..len]);
+        }
+    }
+
     /// Returns the number of bytes read, which is short at the end of the file.
     pub fn read_at(&self, bytes: &mut [u8], offset: usize) -> usize {
         let rest = self.current.get(offset..).unwrap_or_default();

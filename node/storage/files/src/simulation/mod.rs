@@ -9,7 +9,7 @@ mod inode;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -36,6 +36,10 @@ pub struct Disk {
     /// Files that were opened before the last crash no longer work.
     crashes: AtomicU64,
     limit: Mutex<Option<u64>>,
+    /// The bytes that are taken outside the files, by owner.
+    charges: Mutex<BTreeMap<PathBuf, u64>>,
+    /// The bytes of all files when they were last counted, plus all growth since.
+    file_bytes_at_most: AtomicU64,
     latency: Mutex<Duration>,
 }
 
@@ -46,6 +50,8 @@ impl Default for Disk {
             last_inode: 1.into(),
             crashes: 0.into(),
             limit: Mutex::new(None),
+            charges: Mutex::default(),
+            file_bytes_at_most: 0.into(),
             latency: Mutex::default(),
         }
     }
@@ -59,17 +65,22 @@ impl Disk {
 
     /// A power loss: each file and directory goes back to its last sync, and open files fail from now on.
     pub fn crash(&self) {
-        self.crashes.fetch_add(1, Relaxed);
-        self.visit(Inode::revert);
+        self.restart_with(Inode::revert);
     }
 
-    /// A power loss during writeback: each file keeps a random first part of what was not synced, and the directories
-    /// keep all of their changes or none.
+    /// A power loss during writeback: each file keeps a random choice of its unsynced sectors, so later ones may survive
+    /// earlier ones. The directories keep all of their changes or none.
     pub fn crash_torn(&self) {
-        self.crashes.fetch_add(1, Relaxed);
         let mut rng = warren_env::random::rng();
         let keeps_names = rng.bool();
-        self.visit(|inode| inode.tear(keeps_names, |unsynced| rng.usize(..=unsynced)));
+        self.restart_with(|inode| inode.tear(keeps_names, &mut rng));
+    }
+
+    fn restart_with(&self, roll_back: impl FnMut(&Inode)) {
+        self.close_files();
+        self.visit(roll_back);
+        // Deleted files may be back.
+        self.count_file_bytes();
     }
 
     /// The process dies and the machine stays up: nothing is lost or synced, and open files fail from now on.
@@ -77,9 +88,14 @@ impl Disk {
         self.crashes.fetch_add(1, Relaxed);
     }
 
-    /// Limits the bytes of all files together. A write that needs more fails whole, with `ENOSPC`.
+    /// Sets the disk's size. A write that needs more fails whole, with `ENOSPC`.
     pub fn set_limit(&self, bytes: Option<u64>) {
         *self.limit.lock() = bytes;
+    }
+
+    /// Sets the space that `owner` takes without having files here, as a simulated database or another program does.
+    pub fn charge(&self, owner: &Path, bytes: u64) {
+        self.charges.lock().insert(owner.to_owned(), bytes);
     }
 
     /// Makes the disk slow. File operations still return at once: the stores' writers sleep for
@@ -121,22 +137,44 @@ impl Disk {
         inode.data().is_ok_and(|data| !keeps_name || data.clean_len < data.current.len())
     }
 
-    /// The bytes of all files. A deleted file takes no space, even while it is open.
+    /// The bytes of all files and [charges](Self::charge). A deleted file takes no space, even while it is open.
     pub fn used_space(&self) -> u64 {
-        let mut used = 0;
-        self.visit(|inode| used += inode.metadata().len);
-        used
+        self.count_file_bytes() + self.charged()
     }
 
-    pub(crate) fn free_space(&self) -> u64 {
-        self.limit.lock().unwrap_or(NOMINAL_BYTES).saturating_sub(self.used_space())
+    /// The bytes that can still be written.
+    pub fn free_space(&self) -> u64 {
+        self.free_beside(self.count_file_bytes())
     }
 
-    /// Fails unless a file may grow by `bytes`.
-    fn check_space(&self, bytes: u64) -> io::Result<()> {
-        // Counting visits every file, so only a disk with a limit does it.
-        let is_limited = self.limit.lock().is_some();
-        if is_limited && bytes > self.free_space() { Err(Errno::NOSPC.into()) } else { Ok(()) }
+    /// Whether the free bytes satisfy `is_enough`, which must also accept any larger number. Counting visits every
+    /// file, so it is left out while a lower bound is enough.
+    pub fn has_space(&self, is_enough: impl Fn(u64) -> bool) -> bool {
+        is_enough(self.free_beside(self.file_bytes_at_most.load(Relaxed))) || is_enough(self.free_space())
+    }
+
+    fn free_beside(&self, file_bytes: u64) -> u64 {
+        self.limit.lock().unwrap_or(NOMINAL_BYTES).saturating_sub(file_bytes + self.charged())
+    }
+
+    fn charged(&self) -> u64 {
+        self.charges.lock().values().sum()
+    }
+
+    fn count_file_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        self.visit(|inode| bytes += inode.metadata().len);
+        self.file_bytes_at_most.store(bytes, Relaxed);
+        bytes
+    }
+
+    /// Takes the space for a file to grow by `bytes`.
+    fn grow(&self, bytes: u64) -> io::Result<()> {
+        if !self.has_space(|free| bytes <= free) {
+            return Err(Errno::NOSPC.into());
+        }
+        self.file_bytes_at_most.fetch_add(bytes, Relaxed);
+        Ok(())
     }
 
     /// Calls `each` once for every reachable inode. A directory is visited before it is listed, so `each` may change

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use warren_env::simulation::{Entered, Host};
 
 use super::Disk;
+use super::inode::SECTOR_BYTES;
 use crate::{self as fs, File};
 
 fn boot() -> (Arc<Disk>, Entered) {
@@ -39,6 +40,28 @@ fn a_crash_loses_what_was_written_since_the_last_sync() {
     disk.crash();
     assert!(file.write_all(b"late").is_err() && file.sync_all().is_err());
     assert_eq!(fs::read("/log").unwrap(), b"one TWO");
+}
+
+#[test]
+fn a_torn_crash_spares_what_was_synced_and_can_leave_a_hole_before_what_it_keeps() {
+    const SYNCED: usize = 700;
+    let has_hole = |seed: u64| {
+        let host = Host::new(seed);
+        let _entered = host.enter();
+        let mut file = File::create("/log").unwrap();
+        file.write_all(&[1; SYNCED]).unwrap();
+        file.sync_data().unwrap();
+        fs::sync_dir("/").unwrap();
+        file.write_all(&[2; 8 * SECTOR_BYTES]).unwrap();
+        host.device::<Disk>().crash_torn();
+
+        let content = fs::read("/log").unwrap();
+        assert_eq!(content[..SYNCED], [1; SYNCED]);
+        assert!(content.chunks(SECTOR_BYTES).skip(2).all(|sector| sector.iter().all(|byte| *byte == sector[0])));
+        content.array_windows().any(|pair| *pair == [0, 2])
+    };
+    let holes = (0..40).filter(|seed| has_hole(*seed)).count();
+    assert!((1..40).contains(&holes), "{holes}");
 }
 
 #[test]
@@ -91,6 +114,18 @@ fn a_full_disk_refuses_growth_until_the_last_name_of_a_file_is_deleted() {
     fs::remove_file("/b").unwrap();
     fs::write("/c", [0; 10]).unwrap();
     assert_eq!(fs::free_space("/").unwrap(), 0);
+}
+
+#[test]
+fn charges_take_the_same_space_as_files() {
+    let (disk, _entered) = boot();
+    disk.set_limit(Some(10));
+    disk.charge(Path::new("/database"), 6);
+    fs::write("/a", [0; 3]).unwrap();
+    assert_eq!((fs::free_space("/").unwrap(), fs::total_space("/").unwrap()), (1, 10));
+    assert_eq!(fs::write("/b", [0; 2]).unwrap_err().kind(), ErrorKind::StorageFull);
+    disk.charge(Path::new("/database"), 5);
+    fs::write("/b", [0; 2]).unwrap();
 }
 
 #[test]
