@@ -4,7 +4,7 @@
 use fastrand::Rng;
 
 use crate::bystanders;
-use crate::faults::Order;
+use crate::faults::{Fault, Order};
 use crate::node;
 use crate::plan::pick;
 use crate::system::now;
@@ -15,7 +15,11 @@ const RUSH_MS: u64 = 350;
 
 /// A fault, and when it is to strike.
 pub fn draw(rng: &mut Rng, world: &World) -> (Order, u64) {
-    let fault = pick(rng, &world.plan.faults);
+    let fault = match pick(rng, &world.plan.faults) {
+        // A run loses only one disk.
+        Fault::DiskLoss if world.plan.strikes_conversion => Fault::Kill,
+        fault => fault,
+    };
     let most = pick(rng, &[500, 3_000, 3_000, 12_000]);
     let node = any_leader(rng, world).filter(|_| rng.bool()).unwrap_or_else(|| rng.usize(..world.plan.nodes));
     let due_at = now() + pick(rng, &[0, RUSH_MS]);

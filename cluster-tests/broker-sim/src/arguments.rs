@@ -185,7 +185,7 @@ pub async fn changes_amid_conversions(world: &Rc<World>) -> Attempt {
 /// Returns once the queue has this many members. With none, it is in the classic store.
 async fn set_mirrors(world: &World, members: u64) -> Attempt {
     let definition = match members {
-        0 => json!({"queue-version": 2}),
+        0 => policy::with_one_copy(json!({})),
         1 => json!({"ha-mode": "nodes", "ha-params": [name(0)]}),
         _ => json!({"ha-mode": "exactly", "ha-params": members}),
     };

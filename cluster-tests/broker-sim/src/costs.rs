@@ -51,7 +51,7 @@ pub fn excess_on_disk(world: &World) -> Option<String> {
     })
 }
 
-/// Messages go to many classic queues on one other node.
+/// Messages go to many classic queues that were declared on one other node.
 pub async fn fan_out(world: &World) -> Attempt {
     const QUEUES: u64 = 40;
     const MESSAGES: u64 = 5;
@@ -65,13 +65,15 @@ pub async fn fan_out(world: &World) -> Attempt {
     near.call(ConfirmSelect::default()).await?;
 
     let body = |number: u64| Bytes::from(vec![number as u8; MESSAGE_BYTES as usize]);
-    let received_before = world.network.bytes_received(ip(FAR));
+    let received_by_peers = || [1, FAR].map(|node| world.network.bytes_received(ip(node)));
+    let received_before = received_by_peers();
     for number in 0..MESSAGES {
         publisher::publish(&mut near, "amq.fanout", "", &body(number));
         confirmed(&mut near).await?;
     }
-    let received = world.network.bytes_received(ip(FAR)) - received_before;
-    assert!(received < 2 * MESSAGES * MESSAGE_BYTES, "{received} bytes crossed the network");
+    for (after, before) in received_by_peers().into_iter().zip(received_before) {
+        assert!(after - before < 2 * MESSAGES * MESSAGE_BYTES, "{} bytes crossed the network", after - before);
+    }
 
     // The last queue's copies travelled as references.
     far.call(BasicConsume { queue: short(&format!("agent{}", QUEUES - 1)), ..Default::default() }).await?;

@@ -1,15 +1,20 @@
-//! A classic queue of the previous release gets its default replicas.
+//! Fixed stories of a classic queue with one copy that gets its default replicas.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
 use warren_broker::feature_flags::catalogue::WARREN_0_10;
+use warren_broker::policy::Kind;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicGet, ConfirmSelect, Method};
 
 use crate::clients::{Queue, connect_without_heartbeats as connect, publisher, short};
+use crate::drawn::policy;
 use crate::faults::{Fault, Order};
+use crate::grey::scripts::inject;
+use crate::node;
+use crate::replicas::newest_membership;
 use crate::scripts::{confirmed, delivery};
 use crate::world::{Attempt, World};
 
@@ -19,8 +24,7 @@ const MESSAGES: usize = 20;
 /// Longer than a node takes to store the default, and to find the queue in its next scan.
 const SCANS: Duration = Duration::from_secs(15);
 
-/// The cluster starts without `warren_0.10.0`.
-pub async fn after_upgrade(world: &World) -> Attempt {
+async fn fill() -> Attempt {
     let mut client = connect(HOME).await?;
     Queue::new(QUEUE, QueueKind::Classic, 1).declare(&mut client).await?;
     client.call(ConfirmSelect::default()).await?;
@@ -28,7 +32,24 @@ pub async fn after_upgrade(world: &World) -> Attempt {
         publisher::publish(&mut client, "", QUEUE, &Bytes::from(number.to_string()));
         confirmed(&mut client).await?;
     }
-    drop(client);
+    Ok(())
+}
+
+/// Takes all messages through `node`. They must be in order, and without the mark `redelivered`.
+async fn expect_all(node: usize) -> Attempt {
+    let mut client = connect(node).await?;
+    let get = || BasicGet { queue: short(QUEUE), no_ack: true, ..Default::default() };
+    let mut found = Vec::new();
+    while let Method::BasicGetOk(got) = client.call(get()).await? {
+        found.push((str::from_utf8(&delivery(&mut client).await?.body)?.parse::<usize>()?, got.redelivered));
+    }
+    assert_eq!(found, (0..MESSAGES).map(|number| (number, false)).collect::<Vec<_>>());
+    Ok(())
+}
+
+/// The cluster starts without `warren_0.10.0`.
+pub async fn after_upgrade(world: &World) -> Attempt {
+    fill().await?;
     let state = || {
         let (broker, _) = world.nodes[1].borrow().broker()?;
         broker.metadata().queue("/", QUEUE).map(|queue| (queue.default_replicas(), queue.members.len()))
@@ -50,12 +71,34 @@ pub async fn after_upgrade(world: &World) -> Attempt {
 
     world.order.set(Some(Order { fault: Fault::DiskLoss, node: HOME, lasts_ms: 5_000 }));
     sleep(SCANS).await;
-    let mut client = connect(1).await?;
-    let get = || BasicGet { queue: short(QUEUE), no_ack: true, ..Default::default() };
-    let mut found = Vec::new();
-    while let Method::BasicGetOk(got) = client.call(get()).await? {
-        found.push((str::from_utf8(&delivery(&mut client).await?.body)?.parse::<usize>()?, got.redelivered));
+    expect_all(1).await
+}
+
+/// The first new replica loses its disk as soon as it votes. The queue has never needed that node.
+pub async fn replica_lost(world: &World) -> Attempt {
+    policy::keep_local(world, QUEUE).await;
+    fill().await?;
+    let group = world.group_at(HOME, QUEUE).ok_or("the queue is missing")?;
+
+    // One of the new replicas copies more slowly than the other.
+    inject(world, Fault::SlowDisk, 2, 10_000).await;
+    policy::clear(world, HOME, Kind::Policy, QUEUE).await?;
+    let new_voter = || {
+        let membership = newest_membership(world, group)?;
+        membership.voters().filter_map(|voter| node::number(voter.node)).find(|node| *node != HOME)
+    };
+    let lost = loop {
+        match new_voter() {
+            Some(node) => break node,
+            None => sleep(Duration::from_millis(world.plan.step_ms)).await,
+        }
+    };
+    inject(world, Fault::DiskLoss, lost, 1_000).await;
+
+    sleep(2 * SCANS).await;
+    let (home, _) = world.nodes[HOME].borrow().broker().ok_or("the home is down")?;
+    if home.queues().status(group).is_none_or(|status| status.leader.is_none()) {
+        return Err("the queue has no leader, although its own node has all messages".into());
     }
-    assert_eq!(found, (0..MESSAGES).map(|number| (number, false)).collect::<Vec<_>>());
-    Ok(())
+    expect_all(HOME).await
 }

@@ -14,8 +14,8 @@ pub struct Departure {
     /// One that ends the node's process.
     pub fault: Fault,
     pub node: usize,
-    /// From the beginning of the faults.
-    pub after_ms: u64,
+    /// From the beginning of the faults. `None`: the node leaves amid a [conversion](crate::conversions), if at all.
+    pub after_ms: Option<u64>,
 }
 
 impl Departure {
@@ -25,19 +25,26 @@ impl Departure {
         let is_possible = !plan.pauses_only
             && plan.upgrade.is_none()
             && !plan.faults.contains(&Fault::DiskLoss)
-            && plan.workloads.iter().copied().all(outlasts_a_node);
+            && plan.workloads.iter().all(|workload| outlasts_a_node(*workload, plan));
 
-        (is_possible && rng.bool()).then(|| Departure {
-            fault: pick(rng, &[Fault::Kill, Fault::Stop, Fault::PowerLoss]),
-            node: rng.usize(..plan.nodes),
-            after_ms: rng.u64(1_000..plan.duration_ms - 1_000),
+        (is_possible && rng.bool()).then(|| {
+            let departure = Departure::untimed(plan, rng);
+            Departure { after_ms: Some(rng.u64(1_000..plan.duration_ms - 1_000)), ..departure }
         })
+    }
+
+    pub fn untimed(plan: &Plan, rng: &mut Rng) -> Self {
+        let fault = pick(rng, &[Fault::Kill, Fault::Stop, Fault::PowerLoss]);
+        Departure { fault, node: rng.usize(..plan.nodes), after_ms: None }
     }
 }
 
 /// Whether all of a workload's queues can have three members or more, and none of its clients is tied to one node.
-fn outlasts_a_node(workload: Workload) -> bool {
+pub fn outlasts_a_node(workload: Workload, plan: &Plan) -> bool {
     use Workload::*;
+    if workload == Classic {
+        return plan.replicates_classic();
+    }
     matches!(
         workload,
         Features

@@ -127,7 +127,8 @@ pub struct Faults {
     consequences: Vec<(u64, Order)>,
     /// Each directed link's delay without a fault, in ms.
     latency: [[u64; HOSTS.len()]; HOSTS.len()],
-    has_lost_a_disk: bool,
+    /// The nodes whose clients have [filled their disks](crate::disks).
+    filled: Vec<bool>,
     pub count: u64,
     /// How often each fault has struck, by its name.
     pub struck: BTreeMap<String, u64>,
@@ -151,7 +152,7 @@ impl Faults {
             aimed: None,
             consequences: Vec::new(),
             latency,
-            has_lost_a_disk: false,
+            filled: vec![false; world.plan.nodes],
             count: 0,
             struck: BTreeMap::new(),
         };
@@ -161,7 +162,7 @@ impl Faults {
 
     pub fn begin(&mut self, world: &World) {
         self.next_at = Some(now() + self.rng.u64(..2_000));
-        if let Some(Departure { fault, node, after_ms }) = world.plan.departure {
+        if let Some(Departure { fault, node, after_ms: Some(after_ms) }) = world.plan.departure {
             self.consequences.push((now() + after_ms, Order { fault, node, lasts_ms: NEVER }));
         }
     }
@@ -203,6 +204,10 @@ impl Faults {
             self.inject(world, order);
             has_changed = true;
         }
+        for (node, was_filled) in world.nodes.iter().zip(&mut self.filled) {
+            let is_filled = node.borrow().has_filled_disk();
+            has_changed |= std::mem::replace(was_filled, is_filled) != is_filled;
+        }
         let statuses = world.nodes.iter().map(|node| node.borrow().status());
         if has_changed || !statuses.eq(world.health.borrow().condition().statuses.iter().copied()) {
             self.apply(world);
@@ -220,10 +225,14 @@ impl Faults {
         let node = &world.nodes[a];
         note!("{fault:?} at {}", HOSTS[a]);
         match fault {
-            Fault::DiskLoss if self.has_lost_a_disk => return,
+            Fault::DiskLoss if world.lost_node.get().is_some() => return,
             // A boot on a full disk fails, and rightly so.
             Fault::FullDisk if node.borrow().status() != Status::Ready => return,
             _ => *self.struck.entry(format!("{fault:?}")).or_default() += 1,
+        }
+
+        if fault == Fault::DiskLoss || lasts_ms == NEVER {
+            world.lost_node.set(Some(a));
         }
 
         let effect = match fault {
@@ -239,7 +248,6 @@ impl Faults {
             }
             Fault::Cascade => return self.cascade(nodes, a, lasts_ms),
             Fault::DiskLoss => {
-                self.has_lost_a_disk = true;
                 expose(world, a, Loss::Disk);
                 node.borrow_mut().replace_disk();
                 world.health.borrow_mut().note(Incident::DiskLoss, a);
@@ -386,10 +394,10 @@ impl Faults {
             let space = self.space(number);
             let latency_ms = self.disk_latency_ms(number);
             let is_memory_full = self.has(&Effect::MemoryFull(number));
-            node.set_space(space, &world.plan);
+            node.set_space(space);
             node.fill_memory(is_memory_full);
             let machine = Machine {
-                is_short: is_memory_full || space != Space::Plenty,
+                is_short: is_memory_full || space != Space::Plenty || self.filled[number],
                 has_slow_disk: latency_ms > 0,
                 is_off: self.is_off(number),
             };

@@ -6,6 +6,7 @@ use tokio::time::sleep;
 use warren_metastore::records::QueueKind;
 
 use crate::clients::Queue;
+use crate::drawn::policy;
 use crate::one_message::Counts;
 use crate::trace::{note, violation};
 use crate::world::{Attempt, World};
@@ -23,6 +24,8 @@ const MAX_WAKE_UPS: f64 = 39.6;
 
 pub async fn run(world: &World) -> Attempt {
     Queue::new("replicated", QueueKind::Quorum, 3).declare_at(0).await?;
+    Queue::new("default", QueueKind::Classic, 3).declare_at(2).await?;
+    policy::keep_local(world, "unreplicated").await;
     Queue::new("unreplicated", QueueKind::Classic, 1).declare_at(1).await?;
     sleep(SETTLE_TIME).await;
 

@@ -14,7 +14,7 @@ const NODES: usize = HOSTS.len();
 /// What the faults are doing to a node's machine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Machine {
-    /// Something other than the broker has taken its memory or its disk space.
+    /// A fault has taken its memory or its disk space, or clients have filled its small disk.
     pub is_short: bool,
     pub has_slow_disk: bool,
     /// It has no power, so it does not even refuse connections.

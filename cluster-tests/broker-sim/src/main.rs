@@ -15,12 +15,14 @@ mod careless;
 mod clients;
 mod clocks;
 mod controls;
+mod conversions;
 mod costs;
 mod crowd;
 mod damage;
 mod default_replicas;
 mod defects;
 mod departure;
+mod disks;
 mod drawn;
 mod faults;
 mod forwarding;
@@ -46,6 +48,7 @@ mod racing_changes;
 mod replicas;
 mod routes;
 mod run;
+mod script_plans;
 mod scripts;
 mod standby;
 mod sweep;
@@ -71,6 +74,8 @@ use scripts::Script;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// Begins the verdict of a run that has met a known fault of the broker. A sweep counts these runs apart.
+const EXPECTED_FAILURE: &str = "FAILED AS EXPECTED:";
 /// Unoptimised futures are large.
 const STACK_BYTES: usize = 64 << 20;
 
@@ -110,9 +115,9 @@ struct Run {
     /// Runs planned maintenance in place of faults, and accepts no excuse of a crash
     #[arg(long, conflicts_with_all = ["script", "control", "standby"])]
     planned: bool,
-    /// Gives durable classic queues their default replicas, as shipped. Other runs keep them on one node
-    #[arg(long, conflicts_with_all = ["control", "standby"])]
-    replicated: bool,
+    /// Sets `classic_queue.default_replicas` for a script. With 1, its classic queues are in the local store
+    #[arg(long, requires = "script")]
+    replicas: Option<usize>,
 }
 
 impl Run {
@@ -125,14 +130,21 @@ impl Run {
         }
         let run = || match self.standby {
             Some(story) => standby::run(self.seed, story),
-            None => run::run(self.seed, self.script, self.control, self.planned, self.replicated),
+            None => run::run(self.seed, self.script, self.control, self.planned, self.replicas),
         };
         let stats = std::panic::catch_unwind(run).unwrap_or_default();
         let (hash, violation) = trace::summary();
-        let verdict = violation.as_ref().map_or("passed".into(), |violation| format!("FAILED: {violation}"));
         let seed = self.seed;
         let seconds = system::now() / 1000;
-        let run::Stats { faults, struck, confirmed, probes, excused, filled } = stats;
+        let run::Stats { faults, struck, confirmed, probes, excused, filled, stranded } = stats;
+        let verdict = match &violation {
+            None => "passed".into(),
+            // The broker promotes new replicas one by one, so a queue needs both of its first two voters for a moment.
+            Some(violation) if stranded.iter().any(|queue| violation.contains(queue)) => {
+                format!("{EXPECTED_FAILURE} a queue lost one of its first two voters: {violation}")
+            }
+            Some(violation) => format!("FAILED: {violation}"),
+        };
         let struck: String = struck.iter().map(|(fault, count)| format!(" struck.{fault}={count}")).collect();
         let excused: String = excused.iter().map(|(loss, count)| format!(" excused.{loss:?}={count}")).collect();
         let filled: String = filled.iter().map(|buffer| format!(" filled.{buffer}")).collect();

@@ -69,6 +69,11 @@ impl Placements {
         self.queues.borrow()[queue].term.is_some()
     }
 
+    /// False for a queue that nobody watches.
+    pub fn was_unreplicated(&self, queue: &str) -> bool {
+        self.queues.borrow().get(queue).is_some_and(|placement| !placement.stays.is_empty())
+    }
+
     pub fn mirror_failed_over(&self, queue: &str, from: u64, to: u64) -> bool {
         self.queues.borrow()[queue].failovers.iter().any(|at| at + TAKEOVER_MS >= from && *at <= to + INTERVAL_MS)
     }

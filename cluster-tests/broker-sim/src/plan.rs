@@ -3,10 +3,12 @@
 //! Each seed leaves many of them out. A few faults that come often reach deeper than all of them at once.
 
 use fastrand::Rng;
+use warren_broker::QueueSettings;
 use warren_broker::legacy_store::PartitionHandling;
 use warren_metastore::records::QueueKind;
 
 use crate::departure::Departure;
+use crate::disks::DiskSizes;
 use crate::faults::Fault;
 use crate::upgrade::Upgrade;
 use crate::workloads::Workload;
@@ -54,9 +56,11 @@ pub struct Plan {
     pub zones: &'static str,
     /// The configuration has `classic_queue.fsync = false`. Only then may a power loss take a confirmed message.
     pub turns_fsync_off: bool,
-    /// Durable classic queues get their default replicas. Otherwise the configuration keeps them on one node, which
-    /// most workloads and scripts are about.
-    pub replicates_classic: bool,
+    /// The configuration's `classic_queue.default_replicas`. `None`: as shipped.
+    pub classic_replicas: Option<usize>,
+    /// The plan's lost disk or departure waits for a [conversion](crate::conversions).
+    pub strikes_conversion: bool,
+    pub disk_sizes: DiskSizes,
     /// How often the kernel syncs all files.
     pub writeback_ms: u64,
     /// The size of segments, caches and log tails. `None`: as shipped.
@@ -101,6 +105,7 @@ impl Plan {
             consumer_disconnected_timeout_ms: DEFAULT_TIMEOUT_MS,
             dead_letter_retry_ms: 180_000,
             mqtt_queue_type: QueueKind::Classic,
+            turns_fsync_off: false,
             ..Plan::draw_mixed(rng, Workload::Quorum)
         }
     }
@@ -128,7 +133,13 @@ impl Plan {
 
     /// The plan that a run of this seed draws.
     pub fn of_seed(seed: u64) -> Self {
-        Plan::draw(seed, &mut Rng::with_seed(seed)).with_grey_faults(seed).with_legacy_partitions(seed)
+        Plan::draw_with_variants(seed, &mut Rng::with_seed(seed))
+    }
+
+    /// Draws a plan, and lets the special kinds of run change it.
+    pub fn draw_with_variants(seed: u64, rng: &mut Rng) -> Self {
+        let plan = Plan::draw(seed, rng).with_grey_faults(seed).with_legacy_partitions(seed);
+        plan.with_loss_in_conversion(seed).with_small_disks(seed)
     }
 
     /// Consecutive seeds take their first workload in turn, so that a few of them run every workload.
@@ -145,6 +156,9 @@ impl Plan {
             plan.workloads[0] = Workload::Deferrals;
         }
 
+        let apart = &mut Rng::with_seed(seed.rotate_left(8));
+        plan.classic_replicas = pick(apart, &[None, None, None, None, None, None, Some(1), Some(5)]);
+        plan.disk_sizes = DiskSizes::draw(&plan, apart);
         plan.small_bounds = crate::bounds::are_small(seed);
         plan.departure = Departure::draw(&plan, &mut Rng::with_seed(!seed));
         if plan.departure.is_some() {
@@ -153,15 +167,15 @@ impl Plan {
         plan
     }
 
-    /// The same plan with the shipped default for classic queues. A plan in which an upgrade would convert queues while
-    /// a node may be lost stays as it is: on its way a queue has one member and then two, and neither survives that.
-    pub fn with_default_replicas(self) -> Self {
-        Plan { replicates_classic: self.upgrade.is_none() || !self.may_lose_a_node(), ..self }
+    /// Whether durable classic queues get replicas, at once or after the upgrade.
+    pub fn replicates_classic(&self) -> bool {
+        self.classic_replicas != Some(1)
     }
 
-    /// Whether the default alone puts each durable classic queue on all nodes, from its declaration on.
-    pub fn mirrors_by_default(&self) -> bool {
-        self.replicates_classic && self.nodes == 3 && self.upgrade.is_none()
+    /// The copies that a durable classic queue without a policy has from its declaration on.
+    pub fn classic_copies(&self) -> usize {
+        let replicas = self.classic_replicas.unwrap_or(QueueSettings::default().classic_replicas);
+        if self.upgrade.is_some() || self.nodes < 3 { 1 } else { replicas.min(self.nodes) }
     }
 
     /// Whether a node's data may be gone at the end, so that no unreplicated queue can be relied on.
@@ -198,7 +212,7 @@ impl Plan {
         let faults: Vec<Fault> = Fault::ALL.iter().copied().filter(is_allowed).collect();
         let fault_kinds = pick(rng, &[1, 2, 2, 3, 4, 6, Fault::ALL.len()]);
         let mut faults = some_of(rng, &faults, fault_kinds);
-        // A lost disk rules out most classic queues, which would thus never meet a wide mix of faults.
+        // A lost disk rules out most queues with one copy, which would thus never meet a wide mix of faults.
         if fault_kinds > 4 && rng.u8(..3) > 0 {
             faults.retain(|fault| *fault != Fault::DiskLoss);
         }
@@ -228,8 +242,10 @@ impl Plan {
             partition_handling: None,
             stays_on_legacy_store: false,
             zones: "",
-            turns_fsync_off: !rng.bool(),
-            replicates_classic: false,
+            turns_fsync_off: rng.u8(..4) == 0,
+            classic_replicas: None,
+            strikes_conversion: false,
+            disk_sizes: DiskSizes::default(),
             writeback_ms: pick(rng, &[1_000, 5_000, 30_000]),
             segment_bytes: pick(rng, &[None, Some(SMALLEST_SEGMENT_BYTES), Some(32 << 10)]),
             small_bounds: false,

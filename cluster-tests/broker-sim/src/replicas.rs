@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use warren_broker::Broker;
 use warren_proto::ids::GroupId;
+use warren_raft::log_store::Membership;
 
 use crate::node::HOSTS;
 use crate::trace::violation;
@@ -22,6 +23,12 @@ pub async fn digests(broker: Arc<Broker>) -> Result<Vec<((GroupId, u64), u64)>, 
         add(group, broker.queues().digest(group).await);
     }
     Ok(all)
+}
+
+/// The latest membership that any running node has applied.
+pub fn newest_membership(world: &World, group: GroupId) -> Option<Membership> {
+    let known = world.nodes.iter().filter_map(|node| node.borrow().broker()?.0.queues().status(group));
+    known.map(|status| status.membership).max_by_key(|membership| membership.index)
 }
 
 /// To be run when the cluster is at rest, so that members are at the same index.

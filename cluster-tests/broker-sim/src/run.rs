@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tokio::task::LocalSet;
-use warren_broker::feature_flags::catalogue::WARREN_0_10;
-use warren_broker::legacy_store::PartitionHandling;
 
 use crate::bounds;
 use crate::bystanders::{self, Cast};
-use crate::controls::{self, Control};
+use crate::controls::Control;
+use crate::conversions;
 use crate::costs;
 use crate::faults::Faults;
 use crate::ledger::Loss;
@@ -23,10 +22,8 @@ use crate::replicas;
 use crate::scripts::Script;
 use crate::system::{self, now};
 use crate::trace::{self, note, violation};
-use crate::upgrade::Upgrade;
 use crate::workloads::{self, Workload};
 use crate::world::{CLIENTS_IP, PROGRESS_BOUND_MS, Phase, World};
-use crate::zones;
 
 const BOOT_TIMEOUT_MS: u64 = 120_000;
 /// Longer than a queue keeps the messages of a consumer whose node is gone, and than an operator's command takes.
@@ -51,6 +48,8 @@ pub struct Stats {
     pub excused: BTreeMap<Loss, usize>,
     /// The buffers that were full at some time, if they were small.
     pub filled: BTreeSet<&'static str>,
+    /// The queues that a loss amid their conversion has left without a majority.
+    pub stranded: Vec<String>,
 }
 
 struct Run {
@@ -61,45 +60,22 @@ struct Run {
     filled: BTreeSet<&'static str>,
 }
 
+/// `classic_replicas` overrides that setting in a fixed story.
 pub fn run(
     seed: u64,
     script: Option<Script>,
     control: Option<Control>,
     is_planned: bool,
-    is_replicated: bool,
+    classic_replicas: Option<usize>,
 ) -> Stats {
     let mut rng = Rng::with_seed(seed);
-    let plan = match script {
-        Some(Script::OneMessage) => Plan { step_ms: crate::one_message::STEP_MS, ..Plan::quiet(3, &mut rng) },
-        Some(Script::Idle) => Plan { step_ms: crate::idle::STEP_MS, ..Plan::quiet(3, &mut rng) },
-        Some(Script::SparseBacklog) => Plan { segment_bytes: Some(costs::SEGMENT_BYTES), ..Plan::quiet(3, &mut rng) },
-        Some(
-            Script::SlowRequester
-            | Script::StoppedRequester
-            | Script::LargeBesideMinority
-            | Script::FullAccounts
-            | Script::ExportWithoutRoom
-            | Script::DrainBesideBusyClient
-            | Script::SensorsBesideFullDisk
-            | Script::WorkersBesideFullDisk
-            | Script::SensorsWithoutMajority,
-        ) => Plan { small_bounds: true, ..Plan::quiet(3, &mut rng) },
-        Some(Script::CutOffMinority) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::Ignore),
-        Some(Script::PausedMinority) => Plan::quiet(3, &mut rng).on_legacy_store(PartitionHandling::PauseMinority),
-        Some(Script::ZonesFail) => Plan { zones: zones::LAYOUT, ..Plan::quiet(zones::LAYOUT.len(), &mut rng) },
-        Some(Script::DefaultReplicasAfterUpgrade) => {
-            let upgrade = Some(Upgrade::Releases(&[WARREN_0_10]));
-            Plan { upgrade, replicates_classic: true, ..Plan::quiet(3, &mut rng) }
-        }
-        Some(Script::ExclusiveShovelSource) => {
-            Plan { upgrade: Some(Upgrade::Releases(&[WARREN_0_10])), ..Plan::quiet(3, &mut rng) }
-        }
-        Some(script) => Plan::quiet(script.nodes(), &mut rng),
-        None if control.is_some() => Plan::quiet(controls::NODES, &mut rng),
-        None if is_planned => Plan::draw_planned(seed, &mut rng),
-        None => Plan::draw(seed, &mut rng).with_grey_faults(seed).with_legacy_partitions(seed),
+    let mut plan = match (script, control) {
+        (Some(script), _) => script.plan(&mut rng),
+        (None, Some(control)) => control.plan(&mut rng),
+        (None, None) if is_planned => Plan::draw_planned(seed, &mut rng),
+        (None, None) => Plan::draw_with_variants(seed, &mut rng),
     };
-    let plan = if is_replicated { plan.with_default_replicas() } else { plan };
+    plan.classic_replicas = classic_replicas.or(plan.classic_replicas);
     note!("{plan:?}");
     if plan.has_narrow_windows() {
         warren_raft::failpoint::set("admission.heavy", "return").expect("a valid action");
@@ -117,6 +93,7 @@ pub fn run(
         struck: run.faults.struck.clone(),
         probes: run.world.probes_amid_faults.get(),
         filled: run.filled.clone(),
+        stranded: conversions::stranded(&run.world),
         ..Stats::default()
     };
     for ledger in run.world.ledgers.borrow().iter() {
@@ -183,7 +160,8 @@ impl Run {
         self.faults.end(&world);
         self.wait(BOOT_TIMEOUT_MS, unready_node)?;
         self.pass(PROGRESS_BOUND_MS + 2_000)?;
-        self.drain()
+        self.drain()?;
+        self.wait(UPKEEP_TIMEOUT_MS, |world| lasting_alarm(world).or_else(|| conversions::lacking_replicas(world)))
     }
 
     fn drain(&mut self) -> Option<()> {
@@ -270,6 +248,13 @@ fn unready_node(world: &World) -> Option<String> {
         let status = node.borrow().status();
         let expected = if world.has_departed(number) { Status::Down } else { Status::Ready };
         (status != expected).then(|| format!("{host} is {status:?}"))
+    })
+}
+
+fn lasting_alarm(world: &World) -> Option<String> {
+    world.nodes.iter().zip(HOSTS).find_map(|(node, host)| {
+        let (broker, _) = node.borrow().broker()?;
+        (!broker.alarms().own().is_empty()).then(|| format!("{host} keeps its alarm without a backlog"))
     })
 }
 

@@ -110,6 +110,10 @@ pub enum Script {
     LateRemovalOfMirror,
     /// After the upgrade a classic queue waits until all nodes have room, gets its replicas, and outlasts its disk
     DefaultReplicasAfterUpgrade,
+    /// A queue that is getting its replicas outlasts the disk of a new one
+    ReplicaLostInConversion,
+    /// Dead letters for three queues wait in their source while the disks have no room for them
+    DeadLettersOnSmallDisks,
     /// A replica that is added after a change of arguments reaches the same state as its peers
     ReplicaAfterChange,
     /// A leader that lacks the metadata does not bring back a removed argument
@@ -271,15 +275,6 @@ pub enum Script {
 }
 
 impl Script {
-    pub fn nodes(self) -> usize {
-        match self {
-            Script::ChainOfRelays | Script::FiveToThree | Script::FiveToThreeAtOnce | Script::TwoWrongClocksOfFive => 5,
-            Script::LeaderWithoutMetadata => 5,
-            Script::LoneClockGoesBack => 1,
-            _ => 3,
-        }
-    }
-
     pub async fn run(self, world: Rc<World>) {
         let result = match self {
             Script::ConsumerAwayBriefly => consumer_away_briefly(&world).await,
@@ -319,6 +314,8 @@ impl Script {
             Script::ChainOfRelays => chain_of_relays(&world).await,
             Script::LateRemovalOfMirror => late_removal_of_mirror(&world).await,
             Script::DefaultReplicasAfterUpgrade => crate::default_replicas::after_upgrade(&world).await,
+            Script::ReplicaLostInConversion => crate::default_replicas::replica_lost(&world).await,
+            Script::DeadLettersOnSmallDisks => crate::workloads::hoard::dead_letters(&world).await,
             Script::DiskFullBriefly => disk_full_briefly(&world).await,
             Script::DamageEverywhere => crate::damage::everywhere(&world).await,
             Script::DamageAtLeader => crate::damage::at_leader(&world).await,

@@ -59,9 +59,6 @@ pub struct Sweep {
     /// Runs planned maintenance in place of faults, and accepts no excuse of a crash
     #[arg(long, conflicts_with_all = ["standby", "mixed", "pairs"])]
     planned: bool,
-    /// Gives durable classic queues their default replicas, as shipped. Other runs keep them on one node
-    #[arg(long, conflicts_with_all = ["standby", "mixed"])]
-    replicated: bool,
 }
 
 #[derive(Default)]
@@ -70,6 +67,8 @@ struct Totals {
     skipped: u64,
     with_standby: u64,
     failed: u64,
+    /// The seeds that have met a known fault.
+    failed_as_expected: Vec<u64>,
     simulated_s: u64,
     faults: u64,
     confirmed: u64,
@@ -124,6 +123,9 @@ impl Sweep {
              {simulated_s} simulated seconds ({pace:.0} for each processor second), {faults} faults, \
              {confirmed} confirmed messages, {probes} messages of bystanders amid faults"
         );
+        if !totals.failed_as_expected.is_empty() {
+            println!("failed as expected, for a known fault: {:?}", totals.failed_as_expected);
+        }
         for (cause, count) in excused {
             println!("excused as {cause}: {count}");
         }
@@ -175,7 +177,9 @@ impl Sweep {
         if let Some(pairs) = &mut totals.pairs {
             pairs.record(&plan, |fault| field(&format!("struck.{fault}=")) > 0);
         }
-        if !line.ends_with(" passed") {
+        if line.contains(crate::EXPECTED_FAILURE) {
+            totals.failed_as_expected.push(seed);
+        } else if !line.ends_with(" passed") {
             totals.failed += 1;
             println!("{line}\n  replay: {}", command_line(&arguments));
         }
@@ -191,7 +195,6 @@ impl Sweep {
             arguments.extend(["--defect", defect.get_name()].map(str::to_owned));
         }
         arguments.extend(self.planned.then(|| "--planned".to_owned()));
-        arguments.extend(self.replicated.then(|| "--replicated".to_owned()));
         arguments.extend(self.ignore.iter().map(|text| format!("--ignore={text}")));
         arguments
     }

@@ -68,6 +68,8 @@ pub struct World {
     pub order: Cell<Option<Order>>,
     /// The feature flags that the cluster started without, and when each was enabled. Until then, that is [`NEVER`].
     pub late_flags: RefCell<BTreeMap<&'static str, u64>>,
+    /// The node that has lost its disk, or has left for good. A run loses at most one.
+    pub lost_node: Cell<Option<usize>>,
     /// The queues of which the operator has asked to remove a member.
     pub shrunk: RefCell<BTreeSet<String>>,
     /// Tasks that must end before the run may.
@@ -82,7 +84,9 @@ impl World {
     pub fn new(plan: Plan, rng: Rng) -> Self {
         let late_flags = plan.upgrade.into_iter().flat_map(Upgrade::flags).map(|flag| (flag, NEVER));
         World {
-            nodes: (0..plan.nodes).map(|number| RefCell::new(Node::new(number))).collect(),
+            nodes: (0..plan.nodes)
+                .map(|number| RefCell::new(Node::new(number, plan.disk_sizes.disk(number))))
+                .collect(),
             late_flags: RefCell::new(late_flags.collect()),
             placements: Placements::default(),
             plan,
@@ -95,6 +99,7 @@ impl World {
             rush_ends_at: Cell::new(0),
             fault_ends_at: Cell::new(0),
             order: Cell::new(None),
+            lost_node: Cell::new(None),
             shrunk: RefCell::default(),
             duties: Cell::new(0),
             probes_amid_faults: Cell::new(0),
@@ -136,7 +141,7 @@ impl World {
 
     /// Whether the faults are over, and have taken this node for good.
     pub fn has_departed(&self, node: usize) -> bool {
-        self.phase.get() > Phase::Faults && self.plan.departure.is_some_and(|departure| departure.node == node)
+        self.phase.get() > Phase::Faults && self.plan.departure.is_some() && self.lost_node.get() == Some(node)
     }
 
     /// A number that the run has not used yet.

@@ -18,6 +18,18 @@ fn passes(arguments: &str) {
     println!("{summary}");
 }
 
+/// Runs a script with its classic queues in Raft groups, as shipped, and then in the local store.
+fn passes_on_both_hosts(script: &str) {
+    passes(&format!("run 1 --script {script}"));
+    passes(&format!("run 1 --script {script} --replicas 1"));
+}
+
+/// For a script that a known fault of the broker fails. Mending the fault turns the call into `passes`.
+fn fails_as_expected(script: &str, sign: &str) {
+    let outcome = simulate(&format!("run 1 --script {script}"));
+    assert!(outcome.as_ref().is_err_and(|line| line.contains(sign)), "{outcome:?}");
+}
+
 #[test]
 fn seeds_from_5() {
     passes("sweep --from 5 --count 12 --jobs 1");
@@ -29,8 +41,35 @@ fn seeds_from_17() {
 }
 
 #[test]
-fn seeds_with_the_default_replicas_of_classic_queues() {
-    passes("sweep --from 5 --count 4 --jobs 1 --replicated");
+fn most_seeds_have_the_default_replicas_and_some_have_others() {
+    let plans = simulate("sweep --from 5 --count 24 --list").unwrap();
+    let count = |replicas: &str| plans.matches(&format!("classic_replicas={replicas}")).count();
+    assert!(count("None") > 12 && count("Some(1)") > 0, "{plans}");
+}
+
+#[test]
+fn seeds_that_lose_a_disk_or_a_node_in_a_conversion() {
+    passes("sweep --from 7000 --count 40 --jobs 1 --with strikes_conversion=true");
+}
+
+#[test]
+fn seeds_whose_clients_fill_small_disks() {
+    passes("sweep --from 7000 --count 40 --jobs 1 --with Hoard");
+}
+
+#[test]
+fn known_fault_a_queue_needs_its_first_new_replica() {
+    fails_as_expected("replica-lost-in-conversion", "has no leader");
+}
+
+#[test]
+fn known_fault_dead_letters_fill_the_disk() {
+    fails_as_expected("dead-letters-on-small-disks", "exited with status 74");
+}
+
+#[test]
+fn known_fault_a_body_is_sent_once_for_each_replicated_queue() {
+    fails_as_expected("fan-out", "bytes crossed the network");
 }
 
 #[test]
@@ -292,7 +331,7 @@ fn a_removed_link_or_shovel_has_its_queue_drained_and_deleted() {
 
 #[test]
 fn a_two_way_link_follows_the_consumers_through_an_alarm_and_crashes() {
-    passes("run 1 --script two-way-classic");
+    passes_on_both_hosts("two-way-classic");
     passes("run 1 --script two-way-quorum");
 }
 
@@ -314,7 +353,7 @@ fn no_delayed_message_is_early_after_a_boot_with_a_wrong_clock_behind_a_slow_lin
 
 #[test]
 fn a_minority_of_wrong_clocks_makes_nothing_early_or_late() {
-    passes("run 1 --script minority-of-wrong-clocks");
+    passes_on_both_hosts("minority-of-wrong-clocks");
     passes("run 2 --script two-wrong-clocks-of-five");
     passes("run 1 --script leader-with-wrong-clock");
     passes("run 1 --script clock-loses-its-lead");
@@ -346,7 +385,7 @@ fn a_publish_that_a_restarted_classic_queue_may_have_had_is_rejected() {
 
 #[test]
 fn reading_keeping_and_catching_up_with_a_sparse_backlog_cost_what_is_guaranteed() {
-    passes("run 1 --script sparse-backlog");
+    passes_on_both_hosts("sparse-backlog");
 }
 
 #[test]
@@ -361,7 +400,7 @@ fn a_node_with_outdated_metadata_cannot_bring_back_its_removed_replica() {
 
 #[test]
 fn a_late_removal_of_a_mirror_spares_the_quorum_queue() {
-    passes("run 1 --script late-removal-of-mirror");
+    passes_on_both_hosts("late-removal-of-mirror");
 }
 
 #[test]
@@ -378,7 +417,7 @@ fn a_classic_queue_confirms_acknowledged_messages_without_their_sync() {
 
 #[test]
 fn a_node_with_a_slow_disk_follows_declarations_and_paces_none() {
-    passes("run 1 --script replies-to-new-queues");
+    passes_on_both_hosts("replies-to-new-queues");
     passes("run 1 --script declarations-in-stall");
 }
 
@@ -408,7 +447,7 @@ fn unsynced_metadata_counts_towards_no_majority() {
 
 #[test]
 fn a_node_recovers_the_metadata_that_it_applied_and_forgot() {
-    passes("run 1 --script applied-metadata-forgotten");
+    passes_on_both_hosts("applied-metadata-forgotten");
 }
 
 #[test]
@@ -504,7 +543,7 @@ fn a_deleted_classic_queue_passes_on_its_dead_letters_after_a_restart() {
 
 #[test]
 fn a_deleted_queue_keeps_trying_a_full_target() {
-    passes("run 1 --script deleted-source-awaits-room");
+    passes_on_both_hosts("deleted-source-awaits-room");
 }
 
 #[test]
@@ -527,7 +566,7 @@ fn a_node_that_is_away_holds_up_no_client_of_the_others() {
 #[test]
 fn the_successor_of_a_consumer_that_leaves_gets_the_messages_in_order() {
     passes("run 1 --script dies-while-held");
-    passes("run 1 --script unsubscribes-amid-deliveries");
+    passes_on_both_hosts("unsubscribes-amid-deliveries");
 }
 
 #[test]
@@ -619,9 +658,9 @@ fn a_slow_requester_loses_no_direct_reply_and_holds_up_no_server() {
 
 #[test]
 fn results_wait_only_for_room_and_their_drops_are_counted() {
-    for script in ["full-targets", "deleted-target", "unavailable-qos0-target"] {
-        passes(&format!("run 1 --script {script}"));
-    }
+    passes_on_both_hosts("full-targets");
+    passes_on_both_hosts("deleted-target");
+    passes("run 1 --script unavailable-qos0-target");
 }
 
 #[test]
@@ -631,7 +670,7 @@ fn an_mqtt_client_of_a_paused_node_connects_when_that_resumes() {
 
 #[test]
 fn the_consumers_of_a_gone_node_are_not_listed() {
-    passes("run 1 --script gone-consumers-unlisted");
+    passes_on_both_hosts("gone-consumers-unlisted");
 }
 
 #[test]
@@ -650,8 +689,8 @@ fn an_idle_node_seldom_wakes() {
 }
 
 #[test]
-fn a_fan_out_crosses_the_network_once_for_each_node() {
-    passes("run 1 --script fan-out");
+fn a_fan_out_to_the_local_store_crosses_the_network_once_for_each_node() {
+    passes("run 1 --script fan-out --replicas 1");
 }
 
 #[test]

@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde_json::json;
 use tokio::time::timeout;
 use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
@@ -37,11 +36,11 @@ const FLOOD_MESSAGES: u32 = 8;
 /// Where a probe's queue is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
-    /// A classic queue on the probe's node.
+    /// A queue whose only copy is on the probe's node.
     Local,
-    /// A classic queue on this other node.
+    /// A queue whose only copy is on this other node.
     Remote(usize),
-    /// A quorum queue on all nodes.
+    /// A classic or quorum queue with replicas on all nodes.
     Replicated,
 }
 
@@ -77,16 +76,18 @@ impl Scope {
 }
 
 pub async fn start(world: &Rc<World>, node: usize, route: Route, flood: Option<Cast>) -> Attempt {
+    let is_default_everywhere = world.plan.classic_copies() == world.plan.nodes && world.one_in(2);
     let (name, kind, home) = match route {
         Route::Local => ("local", QueueKind::Classic, node),
         Route::Remote(home) => ("remote", QueueKind::Classic, home),
+        Route::Replicated if is_default_everywhere => ("replicated", QueueKind::Classic, world.any_node()),
         Route::Replicated => ("replicated", QueueKind::Quorum, world.any_node()),
     };
     let queue = Queue::new(&format!("{NAME}.{name}"), kind, world.plan.nodes);
     note!("{} is declared at {} and used at {}", queue.name, HOSTS[home], HOSTS[node]);
 
-    if kind == QueueKind::Classic && world.plan.replicates_classic {
-        policy::set_up(world, &queue.name, policy::on_one_node(world, json!({}))).await;
+    if route != Route::Replicated {
+        policy::keep_local(world, &queue.name).await;
     }
     let mut client = connect(home).await?;
     queue.declare(&mut client).await?;

@@ -13,12 +13,12 @@ use warren_broker::metadata::WriteError;
 use warren_broker::replicas::{InitialRole, MemberError, Safety};
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, MemberUid, NodeId};
-use warren_raft::log_store::Membership;
 
 use crate::bystanders;
 use crate::faults::Fault;
 use crate::health::Incident;
 use crate::node::{self, HOSTS, Status, name};
+use crate::replicas::newest_membership;
 use crate::system::now;
 use crate::trace::{note, violation};
 use crate::world::{Attempt, Phase, World};
@@ -136,12 +136,6 @@ impl Operator {
         }
         Ok(())
     }
-}
-
-/// The latest membership that any running node has applied.
-fn newest_membership(world: &World, group: GroupId) -> Option<Membership> {
-    let known = world.nodes.iter().filter_map(|node| node.borrow().broker()?.0.queues().status(group));
-    known.map(|status| status.membership).max_by_key(|membership| membership.index)
 }
 
 /// Runs a command that may move leaders to or from `node`, up to its last moment.

@@ -11,12 +11,12 @@ use warren_management::relocation::{self, State, Wish};
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicGet, ConfirmSelect, Method};
 
-use super::newest_membership;
 use super::recovery::await_ready;
 use crate::clients::{Queue, connect_without_heartbeats as connect, publisher, short};
 use crate::faults::{Fault, Order};
 use crate::health::Incident;
 use crate::node::{self, HOSTS, Status, name};
+use crate::replicas::newest_membership;
 use crate::scripts::{confirmed, delivery};
 use crate::system::now;
 use crate::trace::{note, violation};

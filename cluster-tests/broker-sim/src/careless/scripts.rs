@@ -9,10 +9,11 @@ use warren_client::amqp091::Client;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::ConfirmSelect;
 
-use super::{add, drain, newest_membership, remove, revive};
+use super::{add, drain, remove, revive};
 use crate::clients::{Queue, connect_without_heartbeats as connect, publisher};
 use crate::faults::{Fault, Order};
 use crate::grey::scripts::{await_repair, inject};
+use crate::replicas::newest_membership;
 use crate::scripts::confirmed;
 use crate::world::{Attempt, World};
 

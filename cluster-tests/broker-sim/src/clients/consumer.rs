@@ -103,7 +103,8 @@ impl Consumer {
             }
             Ok(receiver)
         };
-        let mut receiver = world.expect("connecting a consumer", node, *needs, open).await?;
+        let mut receiver =
+            world.expect(&format!("connecting a consumer of {}", queue.name), node, *needs, open).await?;
         candidates.iter().for_each(|candidates| candidates.subscribe(me, priority));
         let longest_stay = if candidates.is_some() { 15_000 } else { 40_000 };
         let leaves_at = if is_draining { u64::MAX } else { now() + world.number(2_000..longest_stay) };
@@ -125,7 +126,7 @@ impl Consumer {
             let wait = held.front().map_or(TICK, |(due, ..)| Duration::from_millis(due - now()).min(TICK));
             let exchange = receiver.exchange(wait);
             let deliveries = match mode {
-                Mode::Get => world.expect("a get", node, *needs, exchange).await?,
+                Mode::Get => world.expect(&format!("a get from {}", queue.name), node, *needs, exchange).await?,
                 Mode::Consume | Mode::Amqp10 | Mode::Stomp => exchange.await?,
             };
             for delivery in deliveries {

@@ -121,7 +121,12 @@ impl Queue {
 
     /// Declares it before any fault.
     pub async fn set_up(&self, world: &World) {
-        let node = world.any_node();
+        // The node that leaves amid a conversion must not take a queue's only copy with it.
+        let leaving = world.plan.departure.filter(|_| world.plan.strikes_conversion).map(|departure| departure.node);
+        let mut node = world.any_node();
+        while Some(node) == leaving {
+            node = world.any_node();
+        }
         note!("{} is declared at {}: {:?}", self.name, HOSTS[node], self.arguments);
         if let Err(error) = self.declare_at(node).await {
             violation!("{} cannot be declared: {error}", self.name);

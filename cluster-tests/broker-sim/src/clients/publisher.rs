@@ -98,7 +98,7 @@ impl Publisher {
             }
             Sender::open(node, &queue.name, mode).await
         };
-        let mut sender = world.expect("connecting a publisher", node, needs, open).await?;
+        let mut sender = world.expect(&format!("connecting a publisher of {}", queue.name), node, needs, open).await?;
         let leaves_at = now() + world.number(2_000..40_000);
         let mut next_at = now();
         loop {
@@ -126,7 +126,9 @@ impl Publisher {
             }
             let exchange = sender.exchange(world, ledger, wait);
             let outcomes = match mode {
-                Mode::Transactions => world.expect("a transaction", node, needs, exchange).await?,
+                Mode::Transactions => {
+                    world.expect(&format!("a transaction on {}", queue.name), node, needs, exchange).await?
+                }
                 Mode::Confirms | Mode::Amqp10 | Mode::Stomp => exchange.await?,
             };
             for (id, outcome) in outcomes {

@@ -30,13 +30,18 @@ pub async fn change(world: &World, node: usize, kind: Kind, edit: PolicyEdit, mo
     change.await.map(drop)
 }
 
-/// Adds the keys that keep a classic queue on one node, if the configuration does not.
-pub fn on_one_node(world: &World, mut definition: Value) -> Value {
-    if world.plan.replicates_classic {
-        definition["ha-mode"] = json!("exactly");
-        definition["ha-params"] = json!(1);
-    }
+/// Adds the keys that keep a classic queue in the local store.
+pub fn with_one_copy(mut definition: Value) -> Value {
+    definition["ha-mode"] = json!("exactly");
+    definition["ha-params"] = json!(1);
     definition
+}
+
+/// Keeps a classic queue in the local store, unless the configuration does. To be called before its declaration.
+pub async fn keep_local(world: &World, name: &str) {
+    if world.plan.replicates_classic() {
+        set_up(world, name, with_one_copy(json!({}))).await;
+    }
 }
 
 /// Sets it before any fault.

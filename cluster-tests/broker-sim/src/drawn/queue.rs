@@ -19,7 +19,7 @@ pub enum PolicyChanges {
     /// Nothing, unless its workload changes it.
     Manual,
     Rules,
-    /// A classic queue also gains and loses its mirrors.
+    /// A classic queue also changes between one copy, its default replicas and mirrors on all nodes.
     RulesAndMirrors,
 }
 
@@ -35,15 +35,17 @@ pub struct DrawnQueue {
     /// Whether it may have a TTL, a length limit or a delivery limit.
     pub may_have_limits: bool,
     pub changes: PolicyChanges,
-    /// It is a mirrored queue whose policy has no `ha-mode`.
-    pub is_mirrored_by_default: bool,
+    /// The copies that it has from its declaration on, if it is of the kind `Classic`.
+    pub classic_copies: usize,
+    /// Its policy keeps it in the local store, although the configuration would replicate it.
+    is_kept_local: bool,
 }
 
 /// Whether a run can have such a queue anywhere on a message's way.
 fn can_run(world: &World, kind: Kind) -> bool {
     match kind {
-        // Nobody would declare it again.
-        Kind::Classic => !world.plan.may_lose_a_node(),
+        // Nobody would declare it again if its only copy were lost.
+        Kind::Classic => world.plan.classic_copies() > 1 || !world.plan.may_lose_a_node(),
         Kind::Mirrored => world.has_baseline(),
         Kind::Quorum => true,
     }
@@ -66,7 +68,7 @@ impl DrawnQueue {
             changes = PolicyChanges::Manual;
         }
 
-        DrawnQueue {
+        let mut queue = DrawnQueue {
             name: name.to_owned(),
             features,
             arguments: Vec::new(),
@@ -74,8 +76,29 @@ impl DrawnQueue {
             next: None,
             may_have_limits: true,
             changes,
-            is_mirrored_by_default: false,
+            classic_copies: world.plan.classic_copies(),
+            is_kept_local: false,
+        };
+        if world.plan.draws_features {
+            queue.draw_host(world, 4);
         }
+        queue
+    }
+
+    /// Keeps one in `n` classic queues in the local store, unless a node may be lost with it.
+    fn draw_host(&mut self, world: &World, n: u64) {
+        self.keep_local(world, self.features.kind == Kind::Classic && !world.plan.may_lose_a_node() && world.one_in(n));
+    }
+
+    /// Sets whether its next policy asks for the local store in place of the default.
+    pub fn keep_local(&mut self, world: &World, is_local: bool) {
+        self.is_kept_local = is_local && world.plan.replicates_classic();
+        self.classic_copies = if is_local { 1 } else { world.plan.classic_copies() };
+    }
+
+    /// Whether it is a Raft group for as long as it keeps its policy.
+    pub fn is_replicated(&self) -> bool {
+        self.features.kind != Kind::Classic || self.classic_copies > 1
     }
 
     /// Sets its policy, and starts to change that. Returns the queue, which is not declared yet.
@@ -92,12 +115,9 @@ impl DrawnQueue {
         self.queue()
     }
 
-    fn policy_definition(&self) -> Value {
-        let mut definition = self.features.policy_definition();
-        if let Some(keys) = definition.as_object_mut().filter(|_| self.is_mirrored_by_default) {
-            keys.remove("ha-mode");
-        }
-        definition
+    pub fn policy_definition(&self) -> Value {
+        let definition = self.features.policy_definition();
+        if self.is_kept_local { policy::with_one_copy(definition) } else { definition }
     }
 
     /// Prepares and declares it.
@@ -120,7 +140,7 @@ impl DrawnQueue {
 
     /// Whether a message that it has refused is in no queue.
     pub fn refusal_is_final(&self) -> bool {
-        let stays_replicated = self.features.kind != Kind::Classic && self.changes != PolicyChanges::RulesAndMirrors;
+        let stays_replicated = self.is_replicated() && self.changes != PolicyChanges::RulesAndMirrors;
         stays_replicated && self.features.overflow != Overflow::RejectPublishDlx
     }
 
@@ -158,6 +178,7 @@ impl DrawnQueue {
             let kind = world.pick(&[Kind::Classic, Kind::Mirrored]);
             if self.changes == PolicyChanges::RulesAndMirrors && can_run(&world, kind) {
                 self.features.kind = kind;
+                self.draw_host(&world, 2);
             }
             self.draw_policy(&world);
             if let Err(error) = policy::set(&world, &self.name, self.policy_definition()).await {

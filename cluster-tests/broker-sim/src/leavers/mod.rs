@@ -20,6 +20,7 @@ use warren_proto::amqp091::{FieldTable, Properties, TxCommit, TxSelect};
 use crate::clients::receiver::{Delivery, Mode, Receiver, Settlement};
 use crate::clients::sender::{publish, publish_with};
 use crate::clients::{Queue, connect, consumer};
+use crate::drawn::policy;
 use crate::health::Incident;
 use crate::ledger::{Ledger, Promises, PublishResult};
 use crate::node::{HOSTS, Status};
@@ -55,6 +56,10 @@ pub fn check_bounds(world: &World) {
 }
 
 pub async fn start(world: &Rc<World>) {
+    // Uploads wait for an election by default, and for the whole absence of a queue's only node.
+    if world.one_in(2) {
+        policy::keep_local(world, UPLOADS).await;
+    }
     let uploads = Queue::new(UPLOADS, QueueKind::Classic, 1);
     uploads.set_up(world).await;
     let ledger = Ledger::open(world, UPLOADS, Promises::of_queue(&uploads));
@@ -64,6 +69,8 @@ pub async fn start(world: &Rc<World>) {
         world.spawn_duty(keep_uploading(Rc::clone(world), Rc::clone(&ledger), bytes));
     }
 
+    // The workers are held only if their results have to wait for one node.
+    policy::keep_local(world, ARCHIVE).await;
     let home = world.any_node();
     let jobs = Queue::new(JOBS, QueueKind::Quorum, 3).with("x-single-active-consumer", true);
     let archive = Queue::new(ARCHIVE, QueueKind::Classic, 1).with("x-max-length", 1_i64);

@@ -12,10 +12,9 @@ use warren_broker::membership::discovery::Discovery;
 use warren_broker::membership::formation::Peer;
 use warren_broker::plugins::Plugins;
 use warren_broker::start::simulation::{CheckpointConfig, Tuning};
-use warren_broker::{Exempt, LoopbackPolicy, MetadataSettings, NodeConfig, PasswordPolicy, QueueSettings};
+use warren_broker::{Exempt, LoopbackPolicy, MetadataSettings, NodeConfig, QueueSettings};
 use warren_classic_store::StoreConfig;
 use warren_env::simulation::Host;
-use warren_metastore::records::HashingAlgorithm;
 use warren_raft::runtime::HostConfig;
 
 use super::{DATA, HOSTS, PEER_PORT, name};
@@ -24,7 +23,6 @@ use crate::workloads::Workload;
 
 const ZONE_TAG: &str = "zone";
 const TOTAL_MEMORY: u64 = 1 << 30;
-pub const DISK_FREE_LIMIT: u64 = 50_000_000;
 
 /// Whether a host says that all of its memory is in use.
 #[derive(Default)]
@@ -71,8 +69,8 @@ fn queue_settings(plan: &Plan) -> QueueSettings {
         ..Default::default()
     };
 
-    if !plan.replicates_classic {
-        queues.classic_replicas = 1;
+    if let Some(replicas) = plan.classic_replicas {
+        queues.classic_replicas = replicas;
     }
     if plan.turns_fsync_off {
         queues.classic_fsync = false;
@@ -145,13 +143,13 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         defaults: Default::default(),
         loads_definitions: false,
         target_cluster_size: 1,
-        // PBKDF2 would cost every login real processor time.
-        passwords: PasswordPolicy { hashing: HashingAlgorithm::Sha256, ..Default::default() },
+        passwords: Default::default(),
         interceptors: Default::default(),
         event_vhost: "/".into(),
         statistics: Default::default(),
         auth_backends: Default::default(),
         http_auth_backends: None,
+        // The clients have an address of their own, and log in as `guest`.
         loopback: LoopbackPolicy { users: Vec::new(), exempt: Exempt::All },
         track_login_sources: false,
         shards: 0,
@@ -165,7 +163,7 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
             memory_used,
             memory_resident: || None,
             trim_memory: |_| (),
-            disk: DiskLimit::Absolute(DISK_FREE_LIMIT),
+            disk: DiskLimit::OfVolume,
         },
     }
 }

@@ -19,13 +19,13 @@ use warren_net::tcp::simulation::Network;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::storage::simulation::{Databases, Usage};
 
-use crate::faults::Fault;
+use crate::disks::DiskSize;
 use crate::plan::Plan;
 use crate::process::Process;
 use crate::system::now;
 use crate::trace::{EXIT, note, violation};
 use crate::world::CLIENTS_IP;
-use config::{DISK_FREE_LIMIT, MemoryPressure};
+use config::MemoryPressure;
 pub use intervention::Intervention;
 use server::Control;
 
@@ -37,9 +37,9 @@ pub const MQTT_PORT: u16 = 1883;
 pub const STOMP_PORT: u16 = 61613;
 const PEER_PORT: u16 = 25672;
 const DATA: &str = "/data";
-/// A disk that may fill up is this small, so that its node checks it every two seconds.
-const SMALL_DISK: u64 = 1 << 30;
-/// The bytes that are left on a full disk, for its files and for each log.
+/// The owner of the space that a fault takes.
+const OTHER_PROGRAM: &str = "/other-program";
+/// The bytes that are left on a full disk.
 const LAST_BYTES: u64 = 8 << 10;
 /// The exit status after a failed write.
 const EXIT_WRITE_FAILED: i32 = 74;
@@ -79,8 +79,10 @@ pub enum Unsynced {
     Torn,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What other programs leave of a node's disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Space {
+    #[default]
     Plenty,
     /// Less than the alarm's limit, and enough for what is under way.
     Low,
@@ -103,9 +105,9 @@ struct Running {
 pub struct Node {
     number: usize,
     disk: Arc<Disk>,
+    disk_size: DiskSize,
     databases: Arc<Databases>,
-    /// `None` on a new disk.
-    space: Option<Space>,
+    space: Space,
     memory: Arc<MemoryPressure>,
     clock_offset_ms: i64,
     running: Option<Running>,
@@ -119,8 +121,10 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(number: usize) -> Self {
-        Node { number, ..Node::default() }
+    pub fn new(number: usize, disk_size: DiskSize) -> Self {
+        let mut node = Node { number, disk_size, ..Node::default() };
+        node.replace_disk();
+        node
     }
 
     pub fn status(&self) -> Status {
@@ -182,7 +186,7 @@ impl Node {
         let Some(Running { process, server, .. }) = self.running.as_ref().filter(|_| !self.is_paused) else { return };
         process.run(process.step(ms));
         let exit = EXIT.take();
-        if exit == Some(EXIT_WRITE_FAILED) && self.space == Some(Space::Full) {
+        if exit == Some(EXIT_WRITE_FAILED) && self.space == Space::Full {
             note!("{} has exited on its full disk", HOSTS[self.number]);
             // Its other tasks ran to the end of the step. What they sent must not arrive.
             (0..HOSTS.len()).map(ip).chain([CLIENTS_IP]).for_each(|other| network.reset(ip(self.number), other));
@@ -239,6 +243,7 @@ impl Node {
     pub fn replace_disk(&mut self) {
         self.kill(Unsynced::Lost);
         (self.disk, self.databases, self.space) = Default::default();
+        self.disk.set_limit(Some(self.disk_size.0));
     }
 
     pub fn step_clock(&mut self, by_ms: i64) {
@@ -257,16 +262,22 @@ impl Node {
         self.memory.0.store(is_full, Ordering::Relaxed);
     }
 
-    pub fn set_space(&mut self, space: Space, plan: &Plan) {
-        if self.space.replace(space) == Some(space) {
+    pub fn set_space(&mut self, space: Space) {
+        if std::mem::replace(&mut self.space, space) == space {
             return;
         }
-        self.databases.set_room((space == Space::Full).then_some(LAST_BYTES));
-        self.disk.set_limit(match space {
-            Space::Plenty => plan.faults.contains(&Fault::DiskAlarm).then_some(SMALL_DISK),
-            Space::Low => Some(DISK_FREE_LIMIT - 1),
-            Space::Full => Some(self.disk.used_space() + LAST_BYTES),
-        });
+        let other_program = Path::new(OTHER_PROGRAM);
+        self.disk.charge(other_program, 0);
+        let left = match space {
+            Space::Plenty => return,
+            Space::Low => self.disk_size.alarm_limit() / 4 * 3,
+            Space::Full => LAST_BYTES,
+        };
+        self.disk.charge(other_program, self.disk.free_space().saturating_sub(left));
+    }
+
+    pub fn has_filled_disk(&self) -> bool {
+        self.disk_size.is_filled(|| self.disk.free_space())
     }
 
     pub fn set_disk_latency(&self, ms: u64) {

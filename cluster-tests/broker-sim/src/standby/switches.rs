@@ -148,8 +148,13 @@ impl Topology {
         let is_delayed = world.one_in(3);
         let mut arrival = if is_delayed { Arrival::Retried } else { Arrival::Published };
         for (place, name) in names.iter().enumerate() {
-            let mut queue =
-                DrawnQueue::draw(world, name, Some(world.pick(&[Kind::Quorum, Kind::Quorum, Kind::Mirrored])));
+            let kind = match world.pick(&[Kind::Quorum, Kind::Quorum, Kind::Classic, Kind::Classic, Kind::Mirrored]) {
+                // A standby copies only queues that are Raft groups.
+                Kind::Classic if world.plan.classic_copies() == 1 => Kind::Mirrored,
+                kind => kind,
+            };
+            let mut queue = DrawnQueue::draw(world, name, Some(kind));
+            queue.keep_local(world, false);
             queue.arrival = arrival;
             queue.next = names.get(place + 1).map(|next| (*next).to_owned());
             queue.set_up(world).await;

@@ -23,7 +23,7 @@ pub async fn start(world: &Rc<World>, name: &str) {
 }
 
 async fn run(world: Rc<World>, name: String) {
-    let needs = super::needs(&world, QueueKind::Quorum, world.plan.nodes);
+    let needs = super::needs(&world, world.plan.nodes);
     while world.is_publishing() {
         // A change without a reply may take effect at any later time, so no key is used twice.
         let exchange = world.pick(&["amq.direct", "amq.topic"]);

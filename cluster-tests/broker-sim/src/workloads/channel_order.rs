@@ -10,7 +10,6 @@ use warren_client::amqp091::{Client, Event};
 use warren_proto::amqp091::{
     BasicAck, BasicGet, BasicReject, ConfirmSelect, FieldTable, Method, Properties, QueueDelete, RawPublish,
 };
-use warren_queue_features::Kind;
 
 use crate::clients::receiver::Settlement;
 use crate::clients::{Queue, connect, short};
@@ -34,7 +33,7 @@ pub async fn start(world: &Rc<World>, name: &str) {
 }
 
 async fn run(world: Rc<World>, drawn: DrawnQueue) {
-    let is_replicated = drawn.features.kind != Kind::Classic;
+    let is_replicated = drawn.is_replicated();
     while world.is_publishing() {
         // What a failed session has left under way must not meet the next one.
         let mut queue = drawn.queue();
@@ -129,7 +128,9 @@ impl Worker<'_> {
     /// Whether the queue may have taken a job back since `began`.
     fn was_given_up(&self, began: u64) -> bool {
         let health = self.world.health.borrow();
-        let timeout_ms = self.world.plan.consumer_timeout_ms(self.is_replicated);
+        let plan = &self.world.plan;
+        // An upgrade may have given it replicas.
+        let timeout_ms = plan.consumer_timeout_ms(self.is_replicated || plan.upgrade.is_some());
         let was_gone = |node| health.was_gone(node, timeout_ms, began, now());
         was_gone(self.node) || !self.is_replicated && was_gone(self.home)
     }

@@ -162,7 +162,7 @@ impl Worker<'_> {
 
     async fn receive(&self, client: &mut amqp10::Client, count: usize) -> Attempt<Vec<Delivery>> {
         let began = now();
-        let needs = super::needs(self.world, QueueKind::Quorum, self.world.plan.nodes);
+        let needs = super::needs(self.world, self.world.plan.nodes);
         let mut deliveries = Vec::new();
         while deliveries.len() < count {
             if self.world.is_overdue(self.node, needs, began) {

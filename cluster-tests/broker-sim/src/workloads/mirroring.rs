@@ -25,22 +25,36 @@ pub async fn start_mirrored(world: &Rc<World>, name: &str) {
     if !world.has_baseline() {
         return queues::start(world, name, Kind::Classic).await;
     }
-    let mut chain = draw_chain(world, name, Kind::Mirrored);
-    chain.head().is_mirrored_by_default = world.plan.mirrors_by_default();
-    queues::start_clients(world, &mut chain, Needs::Majority).await;
+    queues::start_clients(world, &mut draw_chain(world, name, Kind::Mirrored), Needs::Majority).await;
 }
 
 /// A conversion excuses nothing that a classic queue is not excused for.
 pub async fn start_conversion(world: &Rc<World>, name: &str) {
-    // On its way a queue has one member, and then two. Neither survives the loss of a disk.
-    if world.plan.faults.contains(&Fault::DiskLoss) {
-        return start_mirrored(world, name).await;
-    }
-
+    let may_lose_disk = world.plan.faults.contains(&Fault::DiskLoss);
     let mut chain = draw_chain(world, name, Kind::Classic);
+    chain.is_declared_by_clients = may_lose_disk;
     chain.head().changes = PolicyChanges::Manual;
+    chain.head().keep_local(world, true);
     queues::start_clients(world, &mut chain, Needs::AllNodes).await;
-    world.spawn_duty(convert(Rc::clone(world), chain.head().clone()));
+
+    // An owner who asks for fewer than three copies accepts that a lost disk stops the queue.
+    if may_lose_disk {
+        world.spawn_duty(gain_replicas(Rc::clone(world), chain.head().clone()));
+    } else {
+        world.spawn_duty(convert(Rc::clone(world), chain.head().clone()));
+    }
+}
+
+/// Gives the queue three or more replicas once, as an upgrade does.
+async fn gain_replicas(world: Rc<World>, mut queue: DrawnQueue) {
+    world.sleep(1_000..world.plan.duration_ms / 2).await;
+    queue.keep_local(&world, false);
+    if !world.plan.replicates_classic() {
+        queue.features.kind = Kind::Mirrored;
+    }
+    while policy::set(&world, &queue.name, queue.policy_definition()).await.is_err() {
+        world.sleep(200..1_000).await;
+    }
 }
 
 fn draw_chain(world: &World, name: &str, kind: Kind) -> Chain {
@@ -64,12 +78,11 @@ async fn convert(world: Rc<World>, mut queue: DrawnQueue) {
         world.sleep(lead_ms..lead_ms + 1).await;
 
         queue.draw_policy(&world);
-        let mut definition = queue.features.policy_definition();
         is_mirrored = !is_mirrored || world.one_in(4);
-        if is_mirrored {
+        queue.keep_local(&world, !is_mirrored);
+        let mut definition = queue.policy_definition();
+        if is_mirrored && !(world.plan.replicates_classic() && world.one_in(3)) {
             add_mirrors(&world, &mut definition);
-        } else {
-            definition = policy::on_one_node(&world, definition);
         }
 
         // With that a quorum queue would promise its clients something else.
@@ -123,7 +136,8 @@ async fn check_settles(world: &World, name: &str) {
 
 /// A policy that leaves the queue on one node, and has no other effect.
 fn unmirrored(world: &World) -> Value {
-    policy::on_one_node(world, json!({"queue-version": 2}))
+    let definition = json!({"queue-version": 2});
+    if world.plan.replicates_classic() { policy::with_one_copy(definition) } else { definition }
 }
 
 async fn ask_for_quorum(world: &World, name: &str) -> Attempt {

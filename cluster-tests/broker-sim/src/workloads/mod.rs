@@ -6,6 +6,7 @@ mod channel_order;
 pub mod commits;
 pub mod deferrals;
 pub mod gates;
+pub mod hoard;
 mod job_queues;
 mod limits;
 mod mirroring;
@@ -21,7 +22,6 @@ mod users;
 
 use std::rc::Rc;
 
-use warren_metastore::records::QueueKind;
 use warren_queue_features::Kind;
 
 use crate::health::Needs;
@@ -67,6 +67,8 @@ pub enum Workload {
     AtomicCommits,
     /// A worker defers messages under tokens and claims them. It is not in [`Workload::ALL`] either.
     Deferrals,
+    /// A backlog fills [small disks](crate::disks). Only plans with such disks have it.
+    Hoard,
 }
 
 impl Workload {
@@ -144,6 +146,7 @@ pub async fn start(world: Rc<World>) {
             Workload::Conversion => mirroring::start_conversion(world, name).await,
             Workload::Groups => gates::start_groups(world, name).await,
             Workload::AtomicCommits => commits::start(world, name).await,
+            Workload::Hoard => hoard::start(world, name).await,
             Workload::Deferrals => deferrals::start(world, name),
             Workload::JobQueues if world.has_baseline() => job_queues::start(world, name).await,
             // The guarantees of job queues apply only with `khepri_db`.
@@ -153,10 +156,13 @@ pub async fn start(world: Rc<World>) {
     if let Some(upgrade) = world.plan.upgrade.filter(|_| !world.plan.stays_on_legacy_store) {
         world.spawn_duty(operator::enable_flags(Rc::clone(world), upgrade.flags()));
     }
+    if world.plan.strikes_conversion {
+        tokio::task::spawn_local(crate::conversions::strike(Rc::clone(world)));
+    }
 }
 
 /// What the clients of a queue with so many members need.
-fn needs(world: &World, kind: QueueKind, members: usize) -> Needs {
+fn needs(world: &World, members: usize) -> Needs {
     let is_everywhere = members == world.plan.nodes && !world.plan.workloads.contains(&Workload::Operator);
-    if kind != QueueKind::Classic && is_everywhere { Needs::Majority } else { Needs::AllNodes }
+    if is_everywhere { Needs::Majority } else { Needs::AllNodes }
 }

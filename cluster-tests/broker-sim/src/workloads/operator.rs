@@ -79,8 +79,10 @@ async fn move_leader(world: &World) -> Attempt {
 
 /// Enables feature flags in turn, each at some time during the faults. In the end, every node must have them.
 pub async fn enable_flags(world: Rc<World>, flags: Vec<&'static str>) {
+    // Conversions begin up to ten seconds after the last flag, and can be struck only while the faults go on.
+    let latest_ms = if world.plan.strikes_conversion { world.plan.duration_ms / 4 } else { world.plan.duration_ms };
     for &flag in &flags {
-        world.sleep(0..world.plan.duration_ms / flags.len() as u64).await;
+        world.sleep(0..latest_ms / flags.len() as u64).await;
         enable_flag(&world, flag).await;
     }
 
@@ -113,7 +115,7 @@ async fn enable_flag(world: &World, flag: &'static str) {
 }
 
 async fn check_enabled(world: &World, flag: &str) {
-    for (node, host) in HOSTS.iter().enumerate().take(world.plan.nodes) {
+    for (node, host) in HOSTS.iter().enumerate().take(world.plan.nodes).filter(|(node, _)| !world.has_departed(*node)) {
         let states =
             world.operate(node, |broker| async move { Ok::<_, MemberError>(broker.feature_flags().states().await) });
         if !states

@@ -6,7 +6,8 @@ use serde_json::json;
 use warren_broker::operations::Actor;
 
 use crate::clients::publisher;
-use crate::drawn::{Chain, DrawnQueue};
+use crate::drawn::{Chain, DrawnQueue, PolicyChanges};
+use crate::health::Needs;
 use crate::ledger::{Arrival, Ledger, Loss, Promises, Stage};
 use crate::node::HOSTS;
 use crate::trace::violation;
@@ -17,10 +18,15 @@ pub(super) fn open_ledger(world: &World, name: &str, first: &DrawnQueue, stages:
     let promises = Promises {
         messages: first.features.messages,
         removals: vec![Loss::Expired],
-        needs: Some(super::needs(world, first.queue().kind, 3)),
+        needs: Some(needs(world, first)),
         ..Promises::new(stages)
     };
     Ledger::open(world, name, promises)
+}
+
+fn needs(world: &World, queue: &DrawnQueue) -> Needs {
+    let is_converted = queue.changes == PolicyChanges::RulesAndMirrors;
+    super::needs(world, if queue.is_replicated() && !is_converted { 3 } else { 1 })
 }
 
 /// A chain of two or three queues of any types. Messages leave each but the last by expiry, overflow, rejection or
@@ -28,7 +34,7 @@ pub(super) fn open_ledger(world: &World, name: &str, first: &DrawnQueue, stages:
 pub async fn start_dead_letters(world: &Rc<World>, name: &str) {
     let mut chain = Chain::of_length(world, name, None, world.pick(&[2, 2, 3]));
     chain.dead_letter_all(world);
-    let needs = super::needs(world, chain.first().kind, 3);
+    let needs = needs(world, chain.head());
     super::queues::start_clients(world, &mut chain, needs).await;
 }
 

@@ -33,19 +33,19 @@ pub async fn start_features(world: &Rc<World>, name: &str) {
     start_clients(world, &mut chain, Needs::AllNodes).await;
 }
 
-/// For a quorum queue, or a classic queue on one node.
+/// For a quorum queue or a classic queue.
 pub async fn start(world: &Rc<World>, name: &str, kind: Kind) {
     let mut chain = Chain::draw(world, name, Some(kind));
     chain.is_declared_by_clients = world.one_in(4) || world.plan.faults.contains(&Fault::DiskLoss);
     let members = draw_members(world, &mut chain);
-    let needs = super::needs(world, chain.first().kind, members);
+    let needs = super::needs(world, members);
     start_clients(world, &mut chain, needs).await;
 }
 
 /// Returns on how many nodes the chain's first queue will be.
 fn draw_members(world: &World, chain: &mut Chain) -> usize {
     match chain.head().features.kind {
-        Kind::Classic => 1,
+        Kind::Classic => chain.head().classic_copies,
         Kind::Mirrored => world.plan.nodes,
         Kind::Quorum => {
             let members = world.pick(&[3, world.plan.nodes]);
@@ -74,6 +74,7 @@ pub async fn start_redeclared(world: &Rc<World>, name: &str) {
 }
 
 async fn redeclare(world: Rc<World>, queue: Queue, ledger: Rc<Ledger>) {
+    let [deletion, declaration] = ["deletion", "declaration"].map(|what| format!("a {what} of {}", queue.name));
     loop {
         world.sleep(500..5_000).await;
         // Otherwise the next deletion would excuse what the last one has lost.
@@ -85,11 +86,11 @@ async fn redeclare(world: Rc<World>, queue: Queue, ledger: Rc<Ledger>) {
             return;
         }
         let node = world.any_node();
-        let _ = world.expect("a deletion", node, Some(Needs::AllNodes), delete(&world, node, &queue, &ledger)).await;
+        let _ = world.expect(&deletion, node, Some(Needs::AllNodes), delete(&world, node, &queue, &ledger)).await;
         loop {
             let node = world.any_node();
             note!("{} is declared at {}", queue.name, HOSTS[node]);
-            if world.expect("a declaration", node, Some(Needs::AllNodes), queue.declare_at(node)).await.is_ok() {
+            if world.expect(&declaration, node, Some(Needs::AllNodes), queue.declare_at(node)).await.is_ok() {
                 break;
             }
             world.sleep(20..300).await;

@@ -30,7 +30,7 @@ pub async fn start(world: &Rc<World>, name: &str) {
     let initial_offset: u64 = if members == 3 { 1 << 40 } else { 0 };
     let queue = queue.with("x-stream-initial-offset", initial_offset as i64);
     queue.set_up(world).await;
-    let needs = Some(super::needs(world, QueueKind::Stream, members));
+    let needs = Some(super::needs(world, members));
     let promises = Promises { refusal_is_final: true, needs, ..Promises::of_queue(&queue) };
     let ledger = Ledger::open(world, name, promises);
     publisher::spawn(world, &queue, &ledger);

@@ -66,7 +66,6 @@ pub async fn start(world: &Rc<World>, name: &str) {
             world: Rc::clone(world),
             path,
             queue: drawn.prepare(world).await,
-            is_mirrored: drawn.features.kind == Kind::Mirrored,
             no_ack: path == DirectReply || world.one_in(2),
             node: world.any_node(),
             address: name.clone(),
@@ -91,7 +90,6 @@ struct Flow {
     name: String,
     path: Path,
     queue: Queue,
-    is_mirrored: bool,
     no_ack: bool,
     /// The receiver's node.
     node: usize,
@@ -235,8 +233,8 @@ impl Flow {
         let Event::Delivery(content) = event else { return Err(format!("{event:?}").into()) };
         let number = u64::from_be_bytes(content.body[..].try_into()?);
 
-        // A mirrored queue marks its backlog at a failover.
-        if content.method.redelivered && !self.is_mirrored {
+        // A replicated classic queue marks its backlog at a failover.
+        if content.method.redelivered && !self.world.placements.mirror_failed_over(&self.name, 0, now()) {
             return Err(format!("#{number} is marked as redelivered").into());
         }
         if !self.no_ack {
