@@ -189,6 +189,9 @@ impl Cluster {
     }
 }
 
+/// The clients log in as `guest` from outside their node's network namespace, which the default forbids.
+const REMOTE_GUEST: &str = "loopback_users = none";
+
 fn name_of(network: &Arc<dyn Network>, index: NodeIndex) -> String {
     format!("n{}@{}", index + 1, network.address(index))
 }
@@ -200,7 +203,9 @@ fn configuration(
     settings: &Settings,
 ) -> String {
     let address = network.address(index);
-    let mut text = format!("listeners.tcp.1 = {address}:{AMQP_PORT}\npeer.ip = {address}\npeer.port = {PEER_PORT}\n");
+    let mut text = format!(
+        "listeners.tcp.1 = {address}:{AMQP_PORT}\npeer.ip = {address}\npeer.port = {PEER_PORT}\n{REMOTE_GUEST}\n"
+    );
     if initial_members.len() > 1 {
         text.push_str("cluster_formation.peer_discovery_backend = classic_config\n");
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::{Node, Settings};
+use super::{Node, REMOTE_GUEST, Settings};
 
 /// Added to the time limit of a start or a command, each of which boots an Erlang runtime.
 pub(super) const BOOT_ALLOWANCE: Duration = Duration::from_secs(120);
@@ -17,6 +17,7 @@ const NO_BUSY_WAIT: &str = "+sbwt none +sbwtdcpu none +sbwtdio none";
 /// Writes a node's configuration and cookie into its directory.
 pub(super) fn lay_out(directory: &Path, members: &[String], settings: &Settings) -> io::Result<()> {
     let mut configuration = fs::File::create(directory.join("rabbitmq.conf"))?;
+    writeln!(configuration, "{REMOTE_GUEST}")?;
     writeln!(configuration, "cluster_formation.peer_discovery_backend = classic_config")?;
     for (number, name) in (1..).zip(members) {
         writeln!(configuration, "cluster_formation.classic_config.nodes.{number} = {name}")?;

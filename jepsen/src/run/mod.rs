@@ -196,15 +196,11 @@ fn check_abilities(host: &Host, options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The settings in which the harness itself departs from the defaults, apart from addresses.
-fn harness_settings(plan: &[nemesis::Planned]) -> Vec<String> {
-    // The clients log in as `guest` from outside their node's network namespace.
-    let mut lines = vec!["loopback_users = none".to_owned()];
+/// The settings that the faults need.
+fn fault_settings(plan: &[nemesis::Planned]) -> Vec<String> {
     // A run that fills a disk is to meet failing writes, and an alarm would stop all publishers before those.
-    if plan.iter().any(|planned| planned.fault.needs().contains(&Ability::Fill)) {
-        lines.push("disk_free_limit.absolute = 0".to_owned());
-    }
-    lines
+    let fills_a_disk = plan.iter().any(|planned| planned.fault.needs().contains(&Ability::Fill));
+    Vec::from_iter(fills_a_disk.then(|| "disk_free_limit.absolute = 0".to_owned()))
 }
 
 async fn on_host(
@@ -230,7 +226,7 @@ async fn on_host(
     workloads.push(Arc::new(Bystanders::new(options.nodes)));
 
     // Later lines win, so a workload gets what it depends on whatever the user's file says.
-    let mut lines = harness_settings(&plan);
+    let mut lines = fault_settings(&plan);
     lines.extend(configuration);
     lines.extend(workloads.iter().flat_map(|workload| workload.settings()).chain(options.node_setting.clone()));
     let has_flags_off = lines.iter().any(|line| line.contains("forced_on_init") && line.contains("-khepri_db"));
