@@ -284,6 +284,32 @@ impl Cluster {
         self.directory.as_ref().map(|directory| directory.path().to_owned()).unwrap_or_default()
     }
 
+    /// Sets a policy by which the classic queues of `/` that match the pattern have one copy, on the node that declares them.
+    pub fn keep_one_copy(&self, pattern: &str) {
+        let node = self.nodes.iter().find(|node| node.pid().is_some()).expect("a node runs");
+        let definition = r#"{"ha-mode": "exactly", "ha-params": 1}"#;
+        node.ctl_ok(&["set_policy", "one-copy", pattern, definition, "--apply-to", "classic_queues"]);
+        self.await_metadata();
+    }
+
+    /// Waits until every running node has applied the changes of the metadata that have been answered. Listings and logins
+    /// on other nodes may otherwise lag behind a change.
+    pub fn await_metadata(&self) {
+        let running: Vec<&Node> = self.nodes.iter().filter(|node| node.pid().is_some()).collect();
+        let applied = || -> Option<Vec<u64>> {
+            let rows = running.first()?.ctl_rows(&["metadata_store_status"])?;
+            let of = |node: &&Node| rows.iter().find(|row| row["Node Name"] == node.name())?["Last Applied"].as_u64();
+            running.iter().map(of).collect()
+        };
+
+        let mut goal = None;
+        wait_for("every node to apply the metadata", READY_LIMIT, || {
+            let indexes = applied()?;
+            let goal = *goal.get_or_insert(*indexes.iter().max()?);
+            indexes.iter().all(|index| *index >= goal).then_some(())
+        });
+    }
+
     /// Waits until the queue has a leader; the index of its node.
     pub fn wait_leader(&self, queue: &str) -> usize {
         wait_for("the queue to have a leader", LEADER_LIMIT, || self.leader_of(queue))

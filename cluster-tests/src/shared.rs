@@ -51,6 +51,8 @@ impl SharedCluster {
         std::fs::write(&file, self.definitions.to_string()).expect("a file can be written");
         node.ctl_ok(&["import_definitions", &file.to_string_lossy()]);
         assert_eq!(node.definitions(), self.definitions, "this test needs a cluster of its own");
+        // The next test may log in on any node.
+        self.cluster.await_metadata();
     }
 }
 
