@@ -22,8 +22,10 @@ COMMIT_GRACE = 5
 HOME = 0
 # MQTT sessions that begin on this node get quorum queues. The other nodes give them classic queues.
 QUORUM_SESSIONS = 1
-# Every drain of this node announces a restart.
-SUPERVISED = 1
+# The kinds of classic queues: with the default replicas, with one copy by a policy, and with mirrors by a policy.
+CLASSIC_KINDS = ("classic", "single", "mirrored")
+# Until this feature flag is enabled, a classic queue has no replicas by default.
+REPLICAS_FLAG = "warren_0.10.0"
 
 
 def wait_for(what: str, condition: Callable[[], object]) -> None:
@@ -94,6 +96,7 @@ class Cluster(ExitStack):
             node.run("ctl", "await_online_nodes", str(len(self.nodes)))
 
     def configure(self, node: Node) -> None:
+        index = self.nodes.index(node)
         node.configure(
             *nodes.node_list(self.nodes),
             f"mqtt.listeners.tcp.1 = {HOST}:{node.mqtt}",
@@ -101,15 +104,14 @@ class Cluster(ExitStack):
             f"stream.listeners.tcp.1 = {HOST}:{node.stream}",
             f"prometheus.tcp.ip = {HOST}",
             f"prometheus.tcp.port = {node.metrics}",
-            f"mqtt.durable_queue_type = {'quorum' if self.nodes.index(node) == QUORUM_SESSIONS else 'classic'}",
-            # The flows cover classic queues both on one node and, through a policy, mirrored.
-            "classic_queue.default_replicas = 1",
-            *self.extra_settings.get(self.nodes.index(node), []),
+            # No client can choose the type of its session's queue, so one node differs for the cases that need this type.
+            *(["mqtt.durable_queue_type = quorum"] if index == QUORUM_SESSIONS else []),
+            *self.extra_settings.get(index, []),
         )
 
 
 class Vhost:
-    """A new virtual host, which mirrors the classic queues that have `mirrored` in their names."""
+    """A new virtual host. Its policies apply to the classic queues that have `mirrored` or `single` in their names."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.nodes = cluster.nodes
@@ -118,13 +120,22 @@ class Vhost:
         self.api = self.nodes[2].api
         self.api("PUT", f"vhosts/{self.name}", {})
         self.api("PUT", f"permissions/{self.name}/guest", dict.fromkeys(("configure", "write", "read"), ".*"))
+        flags = self.api("GET", "feature-flags")
+        self.replicates_by_default = any(flag["name"] == REPLICAS_FLAG and flag["state"] == "enabled" for flag in flags)
+        if self.replicates_by_default:
+            one_copy = {"ha-mode": "exactly", "ha-params": 1}
+            self.api("PUT", f"policies/{self.name}/one-copy", {"pattern": "single", "definition": one_copy})
         mirrors = {"ha-mode": "exactly", "ha-params": 3, "ha-sync-mode": "automatic"}
         self.api("PUT", f"policies/{self.name}/mirrors", {"pattern": "mirrored", "definition": mirrors})
-        # Changes are applied in order, so a node that lists the policy also admits the user.
+        # Changes are applied in order, so a node that lists the last policy also admits the user.
         wait_for("the virtual host", lambda: all(self.is_known_to(node) for node in self.nodes))
 
     def is_known_to(self, node: Node) -> bool:
-        return any(policy["vhost"] == self.name for policy in node.api("GET", "policies"))
+        return any((policy["vhost"], policy["name"]) == (self.name, "mirrors") for policy in node.api("GET", "policies"))
+
+    def has_one_copy(self, kind: str) -> bool:
+        """Whether a declared queue of this kind is only on one node."""
+        return kind == "single" or (kind == "classic" and not self.replicates_by_default)
 
     def connect(self, node: int) -> pika.BlockingConnection:
         parameters = pika.ConnectionParameters(HOST, self.nodes[node].amqp, self.name, heartbeat=0, stack_timeout=TIMEOUT)
@@ -132,8 +143,8 @@ class Vhost:
 
     def declare(self, queue: str, kind: str, node: int = HOME, arguments: dict[str, str] | None = None) -> None:
         """Declares a durable queue that `node` holds or leads."""
-        assert ("mirrored" in queue) == (kind == "mirrored")
-        typed = {"x-queue-type": "classic" if kind == "mirrored" else kind, **(arguments or {})}
+        assert all((word in queue) == (kind == word) for word in ("mirrored", "single"))
+        typed = {"x-queue-type": "classic" if kind in CLASSIC_KINDS else kind, **(arguments or {})}
         with self.connect(node) as connection:
             connection.channel().queue_declare(queue, durable=True, arguments=typed)
 

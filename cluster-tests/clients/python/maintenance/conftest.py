@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from maintenance.cluster import SUPERVISED, Cluster, Vhost
+from maintenance.cluster import Cluster, Vhost
 
 # The lines of the logs that are shown after a failure.
 NOTABLE = re.compile(r"\[(warning|error)\]|panicked|restarting|node drained|startup complete")
@@ -19,7 +19,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.fixture(scope="module")
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(request.config.option.warren, tmp_path_factory.mktemp("nodes")) as started:
-        started.extra_settings[SUPERVISED] = ["shutdown.drain_announces_restart = true"]
         started.grow_to(3)
         yield started
         if request.session.testsfailed:

@@ -36,18 +36,21 @@ class Flow:
     interval = 0.4
 
     def __init__(self, run: Run, label: str, kind: str, nodes: tuple[int, int], connect: Connect = Amqp091) -> None:
-        """`kind` is the queue's type. The publisher and the consumer begin on `nodes`."""
+        """`kind` is the queue's type, or one of `CLASSIC_KINDS`. The publisher and the consumer begin on `nodes`."""
         self.run = run
         self.name = f"{label}-{kind}"
         self.kind = kind
         self.publisher_node, self.consumer_node = nodes
         self.connect = connect
-        self.queue_restarts = run.restarts and kind == "classic"
+        self.queue_restarts = run.restarts and self.has_one_copy()
         self.ledger = Ledger()
         self.threads: list[Thread] = []
         self.connections: list[tuple[str, Connection]] = []
         # The roles that have no connection now, with the reason.
         self.offline: dict[str, str] = {}
+
+    def has_one_copy(self) -> bool:
+        return self.run.vhost.has_one_copy(self.kind)
 
     def declare(self) -> None:
         self.run.vhost.declare(self.name, self.kind)

@@ -26,7 +26,8 @@ from maintenance.mqtt_flows import (
     StoredSession,
 )
 
-QUEUES = ("classic", "mirrored", "quorum")
+QUEUES = ("classic", "single", "mirrored", "quorum")
+SESSION_QUEUES = ("classic", "mirrored", "quorum")
 DIRECT_REPLIES = "amq.rabbitmq.reply-to"
 
 
@@ -34,8 +35,10 @@ class DeadLetters(Flow):
     """A worker rejects every message, and its queue passes them on to a classic queue on another node."""
 
     def declare(self) -> None:
-        self.target = f"dead-{QUEUES.index(self.kind)}"
-        self.run.vhost.declare(self.target, "classic")
+        # One flow has the defaults at both ends. The others have the target that is hardest to reach.
+        self.target_kind = "classic" if self.kind == "classic" else "single"
+        self.target = f"dead-{QUEUES.index(self.kind)}-{self.target_kind}"
+        self.run.vhost.declare(self.target, self.target_kind)
         route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": self.target}
         self.run.vhost.declare(self.name, self.kind, self.publisher_node, route)
 
@@ -49,8 +52,8 @@ class DeadLetters(Flow):
             client.reject()
 
     def repeated(self) -> set[int]:
-        # The target is unreplicated, whatever the source's type is.
-        return set() if self.run.restarts else super().repeated()
+        target_restarts = self.run.restarts and self.run.vhost.has_one_copy(self.target_kind)
+        return set() if target_restarts else super().repeated()
 
 
 class Transactions(Flow):
@@ -164,7 +167,7 @@ def all_flows(run: Run) -> Iterator[Flow]:
     places = itertools.cycle([away, (HOME, 1), (2, HOME), (2, 1), (1, HOME)])
 
     # Each queue lengthens the decommission, so not every client is combined with every queue type.
-    for kind in ("classic", "quorum", "stream"):
+    for kind in ("single", "quorum", "stream", "classic"):
         for protocol in Amqp091, Amqp10, Stomp:
             yield Flow(run, protocol.__name__, kind, next(places), protocol)
     yield Flow(run, "Stream", "stream", (HOME, 2), Stream)
@@ -172,12 +175,14 @@ def all_flows(run: Run) -> Iterator[Flow]:
     yield Rpc(run, "Rpc", "quorum", (1, HOME), Requester)
     yield Rpc(run, "DirectRpc", "mirrored", away, DirectRequester)
     yield Transactions(run, "Amqp091Commits", "quorum", away, Amqp091Transacted)
+    yield Transactions(run, "Amqp091Commits", "classic", away, Amqp091Transacted)
     yield Transactions(run, "StompCommits", "mirrored", away, Stomp)
 
     # These flows are owed the most while their clients stay connected.
     for kind in QUEUES:
         yield Flow(run, "Unconfirmed", kind, away, Amqp091Unconfirmed)
         yield DeadLetters(run, "DeadLetters", kind, away)
+    for kind in SESSION_QUEUES:
         yield StoredSession(run, kind, away, qos=0)
         yield AbsentSession(run, kind, away, qos=0)
     yield AbsentSession(run, "classic", away, qos=0, published=2)
@@ -186,6 +191,7 @@ def all_flows(run: Run) -> Iterator[Flow]:
     for qos, kind in enumerate(("mirrored", "classic", "quorum")):
         yield CleanSession(run, "exclusive", next(places), qos)
         yield SharedSubscription(run, kind, (2, 1), qos)
+    yield SharedSubscription(run, "single", (2, 1), qos=1)
     yield StoredSession(run, "quorum", (1, HOME), qos=1)
     yield StoredSession(run, "classic", (HOME, 1), qos=2)
     yield StoredSession(run, "mirrored", (2, HOME), qos=2)

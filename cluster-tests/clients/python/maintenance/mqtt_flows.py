@@ -47,6 +47,10 @@ class StoredSession(MqttFlow):
     members = 1
     filter_prefix = ""
 
+    def has_one_copy(self) -> bool:
+        # The queue of a session gets no replicas by default.
+        return self.kind == "classic"
+
     def declare(self) -> None:
         self.sessions = [mqtt_session(f"{self.name}-{member}") for member in range(self.members)]
         node = QUORUM_SESSIONS if self.kind == "quorum" else HOME
@@ -89,6 +93,9 @@ class SharedSubscription(StoredSession):
 
     members = 2
     filter_prefix = "$share/group/"
+
+    def has_one_copy(self) -> bool:
+        return self.run.vhost.has_one_copy(self.kind)
 
 
 class AbsentSession(StoredSession):

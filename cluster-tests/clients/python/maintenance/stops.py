@@ -24,7 +24,6 @@ from maintenance.cluster import (
     COMMIT_GRACE,
     HOME,
     QUORUM_SESSIONS,
-    SUPERVISED,
     TIMEOUT,
     Cluster,
     Node,
@@ -34,6 +33,8 @@ from maintenance.cluster import (
 
 # The node that stays in service.
 OTHER = 2
+# The node whose drains announce a restart, in a case with the fixture `supervised`.
+SUPERVISED = 1
 NUMBERS = [str(number) for number in range(30)]
 STOPS = pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL], ids=["stop", "kill"])
 
@@ -58,6 +59,17 @@ def stopped(cluster: Cluster, index: int, how: signal.Signals = signal.SIGTERM) 
         yield
     finally:
         cluster.start(node)
+
+
+@pytest.fixture
+def supervised(cluster: Cluster) -> None:
+    """The case has to restart the node, which then has the defaults again."""
+    node = cluster.nodes[SUPERVISED]
+    with stopped(cluster, SUPERVISED):
+        cluster.extra_settings[SUPERVISED] = ["shutdown.drain_announces_restart = true"]
+        cluster.configure(node)
+    del cluster.extra_settings[SUPERVISED]
+    cluster.configure(node)
 
 
 @contextmanager
@@ -95,25 +107,27 @@ def leave_session(vhost: Vhost, client_id: str, node: int) -> str:
 
 def test_a_shared_subscription_outlasts_a_restart_of_its_queues_node(cluster: Cluster, vhost: Vhost, client: Open) -> None:
     founder = client(Mqtt, HOME)
-    founder.subscribe("$share/group/jobs")
+    founder.subscribe("$share/group/single-jobs")
     # This session is clean, so disconnecting it would delete the group's queue.
     member = client(Mqtt, OTHER)
-    member.subscribe("$share/group/jobs")
+    member.subscribe("$share/group/single-jobs")
     founder.close()
-    await_queue(vhost, "mqtt-shared-group/jobs", consumers=1, type="classic", node=vhost.nodes[HOME].name)
+    await_queue(vhost, "mqtt-shared-group/single-jobs", consumers=1, type="classic", node=vhost.nodes[HOME].name)
 
     # The member does not read yet, so all but its prefetch stays in the queue.
     publisher = client(Mqtt, OTHER)
     for body in [*NUMBERS, "end"]:
-        publisher.publish("jobs", body)
+        publisher.publish("single-jobs", body)
     with stopped(cluster, HOME):
         received = receive_until(member, "1")
     assert {*received, "1", *receive_until(member, "end")} == set(NUMBERS)
 
 
+@pytest.mark.usefixtures("supervised")
 def test_a_dead_letter_outlasts_a_restart_that_a_plain_drain_announces(cluster: Cluster, vhost: Vhost, client: Open) -> None:
-    vhost.declare("failed", "classic", SUPERVISED)
-    route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed", "x-dead-letter-strategy": "at-most-once"}
+    # A replicated target would not be away.
+    vhost.declare("single-failed", "single", SUPERVISED)
+    route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "single-failed", "x-dead-letter-strategy": "at-most-once"}
     vhost.declare("jobs", "classic", OTHER, route)
     worker = client(Amqp091, OTHER)
     worker.publish("jobs", "job")
@@ -125,7 +139,7 @@ def test_a_dead_letter_outlasts_a_restart_that_a_plain_drain_announces(cluster: 
         worker.reject()
         # The confirm shows that the queue has handled the rejection.
         worker.publish("jobs", "next")
-    await_queue(vhost, "failed", messages=1)
+    await_queue(vhost, "single-failed", messages=1)
 
 
 class Amqp091LastCommit(Amqp091Transacted):
@@ -147,10 +161,11 @@ class Amqp091LastCommit(Amqp091Transacted):
 def commit_during(command: tuple[str, str], cluster: Cluster, vhost: Vhost, client: Open, protocol: type) -> bool:
     """Checks that the command lets a commit finish. Returns false if the commit took longer than a node has to wait."""
     leaving, slow, _ = cluster.nodes
-    jobs, prompt, late = (f"{name}-{secrets.token_hex(2)}" for name in ("jobs", "prompt", "late"))
+    jobs, prompt, late = (f"{name}-{secrets.token_hex(2)}" for name in ("jobs", "prompt", "single-late"))
     vhost.declare(jobs, "classic", OTHER)
     vhost.declare(prompt, "classic", OTHER)
-    vhost.declare(late, "classic", cluster.nodes.index(slow))
+    # A replicated queue would go on without the paused node.
+    vhost.declare(late, "single", cluster.nodes.index(slow))
     observer = client(Amqp091, OTHER)
     observer.publish(jobs, "job")
     observer.subscribe(prompt)

@@ -17,9 +17,18 @@ def replicas(queue: dict[str, Any]) -> set[str]:
     return {queue["node"], *queue.get("members", []), *queue.get("synchronised_slave_nodes", [])}
 
 
-def is_ready(queue: dict[str, Any]) -> bool:
-    """Whether the queue has its mirrors, and the MQTT client that declared it has left."""
-    return queue.get("consumers") == 0 and ("mirrored" not in queue["name"] or len(replicas(queue)) == 3)
+def has_its_copies(vhost: Vhost, queue: dict[str, Any]) -> bool:
+    """Whether the queue is on one node or on at least three, as the kind in its name says."""
+    name = queue["name"]
+    is_single_by_default = name.startswith("mqtt-subscription-") or vhost.has_one_copy("classic")
+    if "single" in name or ("classic" in name and is_single_by_default):
+        return len(replicas(queue)) == 1
+    return len(replicas(queue)) >= 3
+
+
+def is_ready(vhost: Vhost, queue: dict[str, Any]) -> bool:
+    """Whether the queue has its replicas, and the MQTT client that declared it has left."""
+    return queue.get("consumers") == 0 and has_its_copies(vhost, queue)
 
 
 def counted_drops(nodes: list[Node]) -> int:
@@ -44,7 +53,7 @@ def traffic(
     flows = list(make_flows(run))
     for flow in flows:
         flow.declare()
-    wait_for("the queues", lambda: all(map(is_ready, vhost.queues().values())))
+    wait_for("the queues", lambda: all(is_ready(vhost, queue) for queue in vhost.queues().values()))
     # A node that leaves takes its counter with it.
     staying = [node for index, node in enumerate(vhost.nodes) if index not in run.leaving]
     earlier_drops = counted_drops(staying)
