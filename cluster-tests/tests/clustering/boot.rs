@@ -116,7 +116,9 @@ fn users_vhosts_and_permissions_are_seen_on_every_node() {
     let cluster = Cluster::shared(3);
     cluster[0].ctl_ok(&["add_vhost", "shop"]);
     cluster[1].ctl_ok(&["add_user", "alice", "secret"]);
+    cluster.await_metadata();
     cluster[2].ctl_ok(&["set_permissions", "-p", "shop", "alice", "^a", ".*", ".*"]);
+    cluster.await_metadata();
     for node in cluster.iter() {
         let permissions = node.ctl_ok(&["-s", "list_permissions", "-p", "shop"]);
         assert_eq!(permissions.trim(), "alice\t^a\t.*\t.*", "on {}", node.name());

@@ -182,6 +182,7 @@ fn a_node_is_not_forgotten_where_that_would_lose_something_or_cannot_be_known() 
 fn what_hangs_on_a_forgotten_node_goes_with_it() {
     // Without this key, the eviction would already remove the node's consumer.
     let mut cluster = Setup::new().line("consumer_disconnected_timeout = 600000").start(3);
+    cluster.keep_one_copy("^(single|near)$");
     let gone = cluster[2].name().to_owned();
     let runtime = runtime();
     let names = |node: &Node| {
@@ -193,11 +194,13 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
     let held = runtime.block_on(async {
         let (lost, on_lost) = amqp::confirm_channel(&cluster[2]).await.unwrap();
         amqp::declare_filled(&cluster[0], &["held"], 3).await;
-        let classic = QueueDeclareOptions::durable();
-        on_lost.queue_declare("classic".into(), classic, FieldTable::default()).await.unwrap();
+        for queue in ["single", "replicated"] {
+            amqp::try_declare(&on_lost, queue, &[]).await.unwrap();
+        }
+        amqp::publish_confirmed(&on_lost, "replicated", b"kept").await;
         let bound = QueueBindOptions::default();
         on_lost
-            .queue_bind("classic".into(), "amq.direct".into(), "k".into(), bound, FieldTable::default())
+            .queue_bind("single".into(), "amq.direct".into(), "k".into(), bound, FieldTable::default())
             .await
             .unwrap();
         let exclusive = QueueDeclareOptions { exclusive: true, ..QueueDeclareOptions::default() };
@@ -212,12 +215,12 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
 
         let (stays, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::try_declare(&channel, "near", &[]).await.unwrap();
-        let far = channel.basic_consume("classic".into(), "far".into(), consume, FieldTable::default()).await.unwrap();
+        let far = channel.basic_consume("single".into(), "far".into(), consume, FieldTable::default()).await.unwrap();
         ((lost, on_lost, consumer), stays, channel, far)
     });
-    assert_eq!(names(&cluster[0]), ["classic", "exclusive", "held", "near", "transient"]);
+    assert_eq!(names(&cluster[0]), ["exclusive", "held", "near", "replicated", "single", "transient"]);
     let consumers = |node: &Node| node.ctl_rows(&["list_consumers"]).unwrap_or_default();
-    assert_eq!(column(&consumers(&cluster[0]), "queue_name"), ["classic", "held"]);
+    assert_eq!(column(&consumers(&cluster[0]), "queue_name"), ["held", "single"]);
 
     cluster[2].stop(Stop::Kill);
     wait_for("the node to be down", SOON, || {
@@ -225,13 +228,15 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
         rows.iter().any(|row| row["Node Name"] == gone && row["Raft State"] == "nodedown").then_some(())
     });
     wait_for("only the exclusive queue to go", SOON, || {
-        (names(&cluster[0]) == ["classic", "held", "near", "transient"]).then_some(())
+        (names(&cluster[0]) == ["held", "near", "replicated", "single", "transient"]).then_some(())
     });
     cluster[0].ctl_ok(&["forget_cluster_node", &gone, "--force"]);
     for node in &cluster[..2] {
-        wait_for("only the other queues to be there", SOON, || (names(node) == ["held", "near"]).then_some(()));
+        wait_for("only the other queues to be there", SOON, || {
+            (names(node) == ["held", "near", "replicated"]).then_some(())
+        });
         let bindings = node.ctl_rows(&["list_bindings"]).expect("the verb succeeds");
-        assert!(!column(&bindings, "destination_name").iter().any(|name| name == "classic"), "{bindings:?}");
+        assert!(!column(&bindings, "destination_name").iter().any(|name| name == "single"), "{bindings:?}");
         let rows = node.ctl_rows(&["quorum_status", "held"]).expect("the verb succeeds");
         assert_eq!(rows.len(), 2, "{rows:?}");
     }
@@ -241,7 +246,9 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
     runtime.block_on(async {
         let (lost, stays, channel, mut far) = held;
         drop(lost);
-        assert_eq!(amqp::drain(&channel, "held").await.unwrap(), [b"kept"]);
+        for queue in ["held", "replicated"] {
+            assert_eq!(amqp::drain(&channel, queue).await.unwrap(), [b"kept"], "{queue}");
+        }
         let ended = tokio::time::timeout(SOON, far.next()).await.expect("the consumer is told that its queue is gone");
         assert!(ended.is_none(), "{ended:?}");
         // Names are free.
@@ -249,13 +256,14 @@ fn what_hangs_on_a_forgotten_node_goes_with_it() {
         channel.queue_declare("exclusive".into(), durable, FieldTable::default()).await.unwrap();
         drop(stays);
     });
-    assert_eq!(names(&cluster[1]), ["exclusive", "held", "near"]);
+    cluster.await_metadata();
+    assert_eq!(names(&cluster[1]), ["exclusive", "held", "near", "replicated"]);
 
     // Blank, the node takes nothing of that away.
     cluster[2].wipe();
     cluster.restart(2);
     wait_for("the node to be a member", SOON, || (members_of_cluster(&cluster[0])?.len() == 3).then_some(()));
-    assert_eq!(names(&cluster[2]), ["exclusive", "held", "near"]);
+    assert_eq!(names(&cluster[2]), ["exclusive", "held", "near", "replicated"]);
 }
 
 #[test]

@@ -9,15 +9,17 @@ use futures_util::StreamExt as _;
 use lapin::types::AMQPValue;
 use serde_json::Value;
 use warren_cluster_tests::amqp::text;
-use warren_cluster_tests::{Cluster, Node, PortBlock, Setup, Stop, amqp, compile_preload, runtime, wait_for};
+use warren_cluster_tests::{
+    Cluster, Host, Node, PortBlock, Setup, Stop, amqp, compile_preload, on_both_hosts, runtime, wait_for,
+};
 
 const SOON: Duration = Duration::from_secs(60);
 const HOUR_MS: i64 = 3_600_000;
 const STEP_NOTICED: &str = "the wall clock differs from cluster time";
 
 /// Nodes whose clocks can be set, with MQTT on the claim's AMQP ports.
-fn lay_out(count: usize) -> (Cluster, PortBlock) {
-    let mut cluster = Setup::new().lay_out(count);
+fn lay_out(setup: Setup, count: usize) -> (Cluster, PortBlock) {
+    let mut cluster = setup.lay_out(count);
     let mqtt = PortBlock::new();
     let library = compile_preload("../jepsen/faults/clock.c", &cluster.directory());
     for (index, node) in cluster.iter_mut().enumerate() {
@@ -142,7 +144,7 @@ impl Device {
 
 #[test]
 fn steps_of_a_nodes_clock_expire_nothing_early_and_timestamps_follow_them() {
-    let (mut cluster, mqtt) = lay_out(1);
+    let (mut cluster, mqtt) = lay_out(Setup::new(), 1);
     set_clock(&cluster[0], -2);
     cluster.start_all();
     publish(&cluster[0], 0);
@@ -185,14 +187,15 @@ fn steps_of_a_nodes_clock_expire_nothing_early_and_timestamps_follow_them() {
     });
 }
 
-#[test]
-fn nodes_that_boot_with_a_fast_clock_expire_nothing_early_when_they_lead() {
-    let (mut cluster, mqtt) = lay_out(3);
+on_both_hosts!(nodes_that_boot_with_a_fast_clock_expire_nothing_early_when_they_lead);
+
+fn nodes_that_boot_with_a_fast_clock_expire_nothing_early_when_they_lead(host: Host) {
+    let (mut cluster, mqtt) = lay_out(Setup::new().host(host), 3);
     cluster.start_all();
     publish(&cluster[0], 0);
     Device::retain_and_leave(mqtt.amqp(0));
 
-    // The node with the wrong clock is the first of all to return, and holds the classic queue.
+    // The node with the wrong clock is the first of all to return, and has declared the queues.
     cluster.iter_mut().for_each(power_off);
     set_clock(&cluster[0], 2);
     cluster[0].start();
@@ -207,7 +210,7 @@ fn nodes_that_boot_with_a_fast_clock_expire_nothing_early_when_they_lead() {
     set_clock(&cluster[1], 4);
     cluster.restart(1);
     cluster[2].stop(Stop::Terminate);
-    for queue in ["quorum", "stream"] {
+    for queue in ["classic", "quorum", "stream"] {
         wait_for("a node that runs to lead", SOON, || cluster.leader_of(queue).filter(|leader| *leader != 2));
     }
     expect_all(&cluster[1], 2);
@@ -220,7 +223,7 @@ fn a_node_with_a_slow_clock_and_no_saved_time_takes_no_cluster_into_the_past() {
         let reading: Value = serde_json::from_slice(&fs::read(node.database("clock.json")).unwrap()).unwrap();
         reading["cluster_ms"].as_i64().unwrap()
     };
-    let (mut cluster, _mqtt) = lay_out(2);
+    let (mut cluster, _mqtt) = lay_out(Setup::new(), 2);
     cluster.start_all();
     cluster.iter_mut().for_each(power_off);
     let stopped_ms = saved_ms(&cluster[1]);

@@ -93,6 +93,8 @@ fn the_last_node_of_three_is_made_a_cluster_of_its_own_and_takes_in_new_ones() {
 #[test]
 fn nodes_that_return_after_a_forced_recovery_stop_and_keep_their_data() {
     let mut cluster = Cluster::start(3);
+    // The recovery has to name a queue of which the survivor has no copy.
+    cluster.keep_one_copy("^invoices$");
     let runtime = runtime();
     runtime.block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();

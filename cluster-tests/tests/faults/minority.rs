@@ -42,6 +42,8 @@ fn last_index(node: &Node) -> Option<u64> {
 fn without_a_majority_changes_fail_in_bounded_time_and_leave_nothing_half_done() {
     let timeout = 4;
     let mut cluster = Setup::new().line(&format!("metadata_store.default_timeout = {}", timeout * 1000)).start(3);
+    // Only a queue with one copy goes on without a majority.
+    cluster.keep_one_copy("^local$");
     // It is the leader that is left: it may have taken in what it cannot commit any more.
     let left = wait_for("a leader of the metadata", SOON, || metadata_leader(&cluster, 0));
     let others: Vec<usize> = (0..3).filter(|index| *index != left).collect();

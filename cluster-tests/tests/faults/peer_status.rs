@@ -8,18 +8,20 @@ use lapin::options::{BasicConsumeOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, Consumer};
 use serde_json::Value;
-use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Host, Node, Setup, Stop, amqp, on_both_hosts, runtime, wait_for};
 
 use crate::queues::message_safety::wait_ready;
 
 const SOON: Duration = Duration::from_secs(60);
 const REPLY_TO: &str = "amq.rabbitmq.reply-to";
-/// Classic queues with a single active consumer.
-const QUEUES: [&str; 2] = ["plain", "mirrored"];
+/// A classic queue with one copy, and one with the default replicas.
+const QUEUES: [&str; 2] = ["single", "default"];
 
+/// Starts three nodes, which count a silent peer as gone after so many seconds. With 600, it stays suspected throughout a test.
+/// Queues whose names begin with `single` have one copy.
 fn start(net_ticktime: u32) -> Cluster {
     let cluster = Setup::new().line(&format!("net_ticktime = {net_ticktime}")).start(3);
-    cluster[0].ctl_ok(&["set_policy", "ha", "^mirrored", r#"{"ha-mode": "all"}"#]);
+    cluster.keep_one_copy("^single");
     cluster
 }
 
@@ -70,16 +72,16 @@ fn a_suspected_node_keeps_what_its_clients_own_and_gets_what_was_sent_to_it() {
         let (_near, near) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let consumers = [rivals(&near, &cluster[2], QUEUES[0]).await, rivals(&near, &cluster[2], QUEUES[1]).await];
         let (_owner, owner) = lock(&cluster[2], "lock").await.unwrap();
-        amqp::try_declare(&owner, "expiring", &[("x-expires", AMQPValue::LongInt(5000))]).await.unwrap();
+        amqp::try_declare(&owner, "single-expiring", &[("x-expires", AMQPValue::LongInt(5000))]).await.unwrap();
 
         suspend_until_suspected(&cluster[2], &cluster[0]);
-        let confirm = amqp::publish_for_confirm(&near, "expiring", b"waits").await.unwrap();
+        let confirm = amqp::publish_for_confirm(&near, "single-expiring", b"waits").await.unwrap();
         let (refused, ()) = tokio::join!(lock(&cluster[1], "lock"), tokio::time::sleep(Duration::from_secs(5)));
         assert!(refused.is_err_and(|error| error.to_string().contains("RESOURCE_LOCKED")));
         cluster[2].resume();
 
         assert!(confirm.await.unwrap().is_ack());
-        assert_eq!(amqp::drain(&owner, "expiring").await.unwrap(), [b"waits"]);
+        assert_eq!(amqp::drain(&owner, "single-expiring").await.unwrap(), [b"waits"]);
         for (queue, mut rivals) in QUEUES.into_iter().zip(consumers) {
             amqp::publish_confirmed(&near, queue, b"later").await;
             assert_eq!(next(&mut rivals.active).await.data, b"later", "{queue}");
@@ -131,11 +133,11 @@ fn a_node_that_was_declared_gone_closes_the_clients_that_lost_something() {
         let mut consumers = [rivals(&near, &cluster[2], QUEUES[0]).await, rivals(&near, &cluster[2], QUEUES[1]).await];
         let (owner, _channel) = lock(&cluster[2], "lock").await.unwrap();
         let (_bystander, bystander) = amqp::confirm_channel(&cluster[2]).await.unwrap();
-        amqp::declare(&bystander, "kept", "classic", &[]).await;
+        amqp::declare(&bystander, "single-kept", "classic", &[]).await;
 
         cluster[2].suspend();
         let (to_exclusive, to_durable) =
-            tokio::join!(amqp::publish(&near, "lock", b"", SOON), amqp::publish(&near, "kept", b"", SOON));
+            tokio::join!(amqp::publish(&near, "lock", b"", SOON), amqp::publish(&near, "single-kept", b"", SOON));
         assert_eq!((to_exclusive.unwrap(), to_durable.unwrap()), (Some(true), Some(false)));
         for rivals in &mut consumers {
             assert!(next(&mut rivals.waiting).await.redelivered);
@@ -146,7 +148,7 @@ fn a_node_that_was_declared_gone_closes_the_clients_that_lost_something() {
         for connection in [&owner, &consumers[0].client.0, &consumers[1].client.0] {
             wait_for("the client to be closed", SOON, || (!connection.status().connected()).then_some(()));
         }
-        amqp::publish_confirmed(&bystander, "kept", b"").await;
+        amqp::publish_confirmed(&bystander, "single-kept", b"").await;
     });
 }
 
@@ -175,6 +177,8 @@ fn the_consumers_of_a_crashed_node_keep_no_queue_alive() {
         let (_near, near) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         let (_far, far) = amqp::confirm_channel(&cluster[2]).await.unwrap();
         let mut consumers = Vec::new();
+        // An auto-delete queue has replicas only by a policy.
+        cluster[0].ctl_ok(&["set_policy", "ha", "^default$", r#"{"ha-mode": "all"}"#]);
         for queue in QUEUES {
             let auto_delete = QueueDeclareOptions { auto_delete: true, ..QueueDeclareOptions::durable() };
             near.queue_declare(queue.into(), auto_delete, FieldTable::default()).await.unwrap();
@@ -192,7 +196,7 @@ fn a_replaced_consumer_is_closed_although_the_leader_is_down_and_the_other_repli
     let mut cluster = start(4);
     runtime().block_on(async {
         let (_near, near) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        let mut rivals = rivals(&near, &cluster[2], "mirrored").await;
+        let mut rivals = rivals(&near, &cluster[2], "default").await;
 
         cluster[2].suspend();
         assert!(next(&mut rivals.waiting).await.redelivered);
@@ -206,9 +210,10 @@ fn a_replaced_consumer_is_closed_although_the_leader_is_down_and_the_other_repli
     });
 }
 
-#[test]
-fn a_channel_that_closes_during_a_pause_loses_neither_publishes_nor_acknowledgements() {
-    let cluster = start(600);
+on_both_hosts!(a_channel_that_closes_during_a_pause_loses_neither_publishes_nor_acknowledgements);
+
+fn a_channel_that_closes_during_a_pause_loses_neither_publishes_nor_acknowledgements(host: Host) {
+    let cluster = Setup::new().host(host).line("net_ticktime = 600").start(3);
     runtime().block_on(async {
         let (_far, far) = amqp::confirm_channel(&cluster[2]).await.unwrap();
         amqp::declare(&far, "plain", "classic", &[]).await;
@@ -244,7 +249,9 @@ fn publishes_for_a_suspected_node_share_one_bound_and_hold_up_only_their_publish
     // Each queue gets less than a channel may hold for it, and all together get far more than the node may.
     const QUEUE_COUNT: usize = 24;
     const MESSAGES: usize = 15;
-    let cluster = Setup::new().line("net_ticktime = 600\ntotal_memory_available_override_value = 256MiB").start(3);
+    // A replicated queue would elect another leader, and no publish would wait for the suspected node.
+    let setup = Setup::new().host(Host::Local);
+    let cluster = setup.line("net_ticktime = 600\ntotal_memory_available_override_value = 256MiB").start(3);
     runtime().block_on(async {
         let (_other, other) = lock(&cluster[0], "near").await.unwrap();
         let (_far, far) = amqp::confirm_channel(&cluster[2]).await.unwrap();

@@ -29,6 +29,7 @@ pub fn suite(cluster: &Cluster, modules: &str) -> Pytest {
 
 #[test]
 fn the_api_replies_as_rabbitmqs_clients_expect() {
+    // The API lists login attempts by their source only with this key.
     let cluster = Setup::new().http().line("track_auth_attempt_source = true").start(3);
     suite(&cluster, "access,bad_input,listings,topology,messages,clients,administration,definitions,quota,v2").pass();
     suite(&cluster, "attention").pass();
@@ -135,5 +136,5 @@ fn a_listener_keeps_to_its_max_connections() {
 
 #[test]
 fn a_shovel_into_a_full_queue_makes_no_copies() {
-    suite(&Setup::new().http().shovels().start(2), "full_targets").pass();
+    suite(&Setup::new().http().shovels().start(3), "full_targets").pass();
 }

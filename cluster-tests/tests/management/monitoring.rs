@@ -5,10 +5,13 @@ use warren_cluster_tests::{PortBlock, Pytest, Setup};
 
 use crate::protocols::amqp10::describe;
 
+/// Keeps the events apart from the virtual hosts whose changes they report.
+const EVENTS: &str = "event_exchange.vhost = audit";
+
 fn suite(setup: Setup, count: usize, modules: &str) {
     let ports = PortBlock::new();
     let streams = PortBlock::new();
-    let mut cluster = setup.line("event_exchange.vhost = audit\nprometheus.tcp.ip = 127.0.0.1").lay_out(count);
+    let mut cluster = setup.line("prometheus.tcp.ip = 127.0.0.1").lay_out(count);
     for index in 0..count {
         cluster[index].configure(|text| format!("{text}\nprometheus.tcp.port = {}\n", ports.amqp(index)));
         cluster[index].configure(|text| format!("{text}stream.listeners.tcp.1 = 127.0.0.1:{}\n", streams.amqp(index)));
@@ -23,7 +26,7 @@ fn suite(setup: Setup, count: usize, modules: &str) {
 
 #[test]
 fn metrics_events_and_traces_tell_what_clients_did() {
-    suite(Setup::new(), 3, "metrics,per_object,links,events,firehose");
+    suite(Setup::new().line(EVENTS), 3, "metrics,per_object,links,events,firehose");
 }
 
 #[test]
@@ -33,5 +36,5 @@ fn ages_and_holders_of_messages_are_reported_through_any_node() {
 
 #[test]
 fn the_legacy_store_reports_each_change_once() {
-    suite(Setup::new().line("feature_flags.forced_on_init = -khepri_db"), 2, "legacy_events");
+    suite(Setup::new().line(EVENTS).line("feature_flags.forced_on_init = -khepri_db"), 2, "legacy_events");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use warren_cluster_tests::{PortBlock, Program, Setup, can_isolate, isolated, wait_for};
+use warren_cluster_tests::{PortBlock, Program, Setup, amqp, can_isolate, isolated, wait_for};
 
 #[test]
 fn an_operator_runs_a_cluster_from_the_browser() {
@@ -11,6 +11,7 @@ fn an_operator_runs_a_cluster_from_the_browser() {
 }
 
 fn operate() {
+    // The operator enables these flags in the browser.
     let setup = Setup::new().http().shovels().line("feature_flags.forced_on_init = -khepri_db,-track_qq_members_uids");
     let cluster = setup.start(3);
     Program::node("web_ui.js")
@@ -52,10 +53,15 @@ fn be_on_call() {
     let is_logged = || cluster[1].log().contains("dropped unroutable messages").then_some(());
     wait_for("the log line", Duration::from_secs(30), is_logged);
 
-    // The command line has the same findings. Only a quorum queue knows its messages' ages after a crash.
+    // The command line has the same findings. Only a replicated queue knows its messages' ages after a crash.
+    cluster.keep_one_copy("^long-single$");
+    amqp::with_channel(&cluster[2], async |channel| {
+        amqp::declare(&channel, "long-single", "classic", &[]).await;
+        amqp::publish_confirmed(&channel, "long-single", b"old").await;
+    });
     cluster.kill_all();
     cluster.start_all();
-    for (queue, is_lower_bound) in [("long-classic", true), ("long-quorum", false)] {
+    for (queue, is_lower_bound) in [("long-single", true), ("long-classic", false), ("long-quorum", false)] {
         let finding = wait_for("an old message", Duration::from_secs(60), || {
             let findings = cluster[0].ctl_rows(&["list_attention", "--global", "--older-than", "1"])?;
             findings.into_iter().find(|finding| finding["name"] == queue && finding["problem"] == "old_messages")

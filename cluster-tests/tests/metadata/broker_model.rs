@@ -7,7 +7,7 @@ use lapin::options::QueueDeclareOptions;
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Channel, Connection, ConnectionProperties};
 use serde_json::Value;
-use warren_cluster_tests::{Cluster, Node, Program, amqp, runtime};
+use warren_cluster_tests::{Cluster, Host, Node, Program, Setup, amqp, on_both_hosts, runtime};
 
 /// A new virtual host, and a channel in it.
 struct Vhost<'a> {
@@ -59,8 +59,6 @@ fn the_broker_model_holds_on_three_nodes() {
     let node = &cluster[0];
     runtime().block_on(async {
         the_lowest_length_limit_counts(Vhost::new(node, "limits", "quorum").await).await;
-        // Before any other classic queue exists.
-        balanced_classic_queues_spread_evenly(Vhost::new(node, "balanced", "classic").await, &cluster).await;
         the_default_type_applies_where_it_fits(Vhost::new(node, "default", "quorum").await).await;
         a_passive_declare_needs_no_configure_permission(Vhost::new(node, "passive", "classic").await).await;
         a_policy_with_an_unsupported_key_is_skipped(Vhost::new(node, "keys", "classic").await).await;
@@ -76,17 +74,6 @@ async fn the_lowest_length_limit_counts(v: Vhost<'_>) {
     v.ctl(&["clear_operator_policy", "o"]);
     assert_eq!(v.capacity("policy", None).await, 10);
     assert_eq!(v.capacity("argument", Some(3)).await, 3);
-}
-
-async fn balanced_classic_queues_spread_evenly(v: Vhost<'_>, cluster: &Cluster) {
-    for n in 0..30 {
-        v.declare(&format!("q{n}"), Some(("x-queue-leader-locator", AMQPValue::LongString("balanced".into()))))
-            .await
-            .unwrap();
-    }
-    for node in cluster.iter() {
-        assert_eq!(node.ctl_rows(&["list_queues", "-p", v.name, "--local", "name"]).unwrap().len(), 10);
-    }
 }
 
 async fn the_default_type_applies_where_it_fits(v: Vhost<'_>) {
@@ -126,4 +113,21 @@ async fn deleting_a_vhost_closes_its_connections(v: Vhost<'_>) {
     };
     assert!(error.to_string().contains("CONNECTION_FORCED"), "{error}");
     assert!(Vhost::new(v.node, v.name, "classic").await.column("type").is_empty());
+}
+
+on_both_hosts!(balanced_classic_queues_spread_evenly);
+
+fn balanced_classic_queues_spread_evenly(host: Host) {
+    let cluster = Setup::new().host(host).start(3);
+    amqp::with_channel(&cluster[0], async |channel| {
+        let balanced = [("x-queue-leader-locator", amqp::text("balanced"))];
+        for n in 0..30 {
+            amqp::declare(&channel, &format!("q{n}"), "classic", &balanced).await;
+        }
+    });
+
+    cluster.await_metadata();
+    for node in cluster.iter() {
+        assert_eq!(node.ctl_rows(&["list_queues", "--local", "name"]).unwrap().len(), 10);
+    }
 }

@@ -72,6 +72,7 @@ fn changes_are_told_to_who_watches_them_on_any_node() {
     let start = next()["revision"].as_u64().unwrap();
     cluster[0].ctl_ok(&["add_vhost", "orders"]);
     cluster[0].ctl_ok(&["add_user", "nobody", "is_told"]);
+    cluster.await_metadata();
     cluster[1].ctl_ok(&["update_vhost_metadata", "orders", "--description", "of all shops"]);
     cluster[1].ctl_ok(&["delete_vhost", "orders"]);
     for what in ["created", "changed", "deleted"] {

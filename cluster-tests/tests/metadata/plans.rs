@@ -5,9 +5,17 @@ use std::time::Duration;
 use lapin::options::{BasicCancelOptions, BasicConsumeOptions, BasicQosOptions, QueueDeclareOptions};
 use lapin::types::FieldTable;
 use serde_json::{Value, json};
-use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, wait_for};
+use warren_cluster_tests::{Cluster, Host, Node, Setup, SharedCluster, Stop, amqp, on_both_hosts, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
+
+/// The smallest cluster that keeps its classic queues on `host` by default.
+fn shared(host: Host) -> SharedCluster {
+    Cluster::shared(match host {
+        Host::Local => 1,
+        Host::Group => 3,
+    })
+}
 
 fn fill(node: &Node, queue: &str, kind: &str, count: usize) {
     amqp::with_channel(node, async |channel| {
@@ -39,9 +47,10 @@ fn names(node: &Node, listing: &str, column: &str) -> Vec<Value> {
     node.ctl_rows(&[listing]).unwrap().iter().map(|row| row[column].clone()).collect()
 }
 
-#[test]
-fn a_lower_limit_needs_force_by_every_way() {
-    let cluster = Cluster::shared(1);
+on_both_hosts!(a_lower_limit_needs_force_by_every_way);
+
+fn a_lower_limit_needs_force_by_every_way(host: Host) {
+    let cluster = shared(host);
     let node = &cluster[0];
     let limit = r#"{"max-length": 4}"#;
     node.ctl_ok(&["set_policy", "cap", "^o", limit]);
@@ -83,9 +92,10 @@ fn a_lower_limit_needs_force_by_every_way() {
     wait_for("the limit to apply", SOON, || ([depth(node, "old"), depth(node, "orders")] == [4, 4]).then_some(()));
 }
 
-#[test]
-fn a_loss_is_found_among_many_empty_queues() {
-    let cluster = Cluster::shared(1);
+on_both_hosts!(a_loss_is_found_among_many_empty_queues);
+
+fn a_loss_is_found_among_many_empty_queues(host: Host) {
+    let cluster = shared(host);
     let node = &cluster[0];
     let queue = |name: String| json!({"vhost": "/", "name": name, "durable": true, "arguments": {}});
     let file = cluster.directory().join("empty.json");
@@ -123,9 +133,10 @@ fn only_its_own_policy_ends_a_federation_link_unforced() {
     node.ctl_ok(&["clear_policy", "federate"]);
 }
 
-#[test]
-fn a_dry_run_ends_as_its_command_would_and_changes_nothing() {
-    let cluster = Cluster::shared(1);
+on_both_hosts!(a_dry_run_ends_as_its_command_would_and_changes_nothing);
+
+fn a_dry_run_ends_as_its_command_would_and_changes_nothing(host: Host) {
+    let cluster = shared(host);
     let node = &cluster[0];
     fill(node, "orders", "classic", 3);
     let before = node.ctl_ok(&["export_definitions", "-"]);

@@ -121,9 +121,7 @@ fn a_chain_that_cannot_work_stops_the_start() {
 
 #[test]
 fn passwords_get_pbkdf2_hashes_by_default() {
-    let mut cluster = Setup::new().http().lay_out(1);
-    cluster[0].configure(|text| text.replace("password_hashing_module", "# password_hashing_module"));
-    cluster.start_all();
+    let cluster = Setup::new().http().start(1);
     cluster[0].ctl_ok(&["await_startup"]);
     Program::python("auth/pbkdf2.py").arg("--ports", cluster.ports()).arg("--http", cluster.http_port(0)).pass();
     assert_exit(&cluster[0].ctl(&["export_definitions", "-"]), 0, "RabbitMQ before 4.4 cannot read");

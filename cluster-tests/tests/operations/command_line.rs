@@ -127,6 +127,7 @@ fn the_connections_of_a_user_are_closed_on_all_nodes_and_no_others() {
     let cluster = Cluster::shared(2);
     cluster[0].ctl_ok(&["add_user", "app", "secret"]);
     cluster[0].ctl_ok(&["set_permissions", "app", ".*", ".*", ".*"]);
+    cluster.await_metadata();
     runtime().block_on(async {
         let mut open = Vec::new();
         let connect = async |node: usize, user: &str| {

@@ -46,9 +46,15 @@ fn connects(node: &Node) -> bool {
 
 #[test]
 fn a_drained_node_loses_its_clients_and_leaders_until_it_is_revived() {
-    let mut cluster = Cluster::start(3);
+    // Leaders that return by themselves would hide a `rebalance` that passes the revived node over.
+    let mut cluster = Setup::new().leaders_stay().start(3);
     let drained = cluster[0].name().to_owned();
-    declare(&cluster[0], (0..12).map(|n| format!("q{n}")));
+    declare(&cluster[0], (0..9).map(|n| format!("q{n}")));
+    amqp::with_channel(&cluster[0], async |channel| {
+        for n in 0..3 {
+            amqp::declare(&channel, &format!("classic{n}"), "classic", &[]).await;
+        }
+    });
     let file = |name: &str| cluster.directory().join(name);
     let up = file("up");
     let moved = file("moved");
@@ -63,6 +69,7 @@ fn a_drained_node_loses_its_clients_and_leaders_until_it_is_revived() {
 
     cluster[0].ctl_ok(&["drain"]);
     wait_led_elsewhere(&cluster[1], 13, &drained);
+    cluster.await_metadata();
     for node in cluster.iter() {
         let marked = maintenance_of(node, &cluster[0]);
         assert_eq!(marked.as_deref(), Some("marked for maintenance"), "as {} says", node.name());
@@ -88,6 +95,7 @@ fn a_drained_node_loses_its_clients_and_leaders_until_it_is_revived() {
 
     cluster[0].ctl_ok(&["revive"]);
     assert!(connects(&cluster[0]), "the node accepts no clients");
+    cluster.await_metadata();
     assert_eq!(maintenance_of(&cluster[1], &cluster[0]).as_deref(), Some("not under maintenance"));
     std::fs::write(&revived, b"").expect("a file can be written");
     client.pass();

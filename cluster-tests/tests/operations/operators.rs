@@ -69,6 +69,9 @@ fn a_stop_hook_waits_beside_a_drained_node_until_all_nodes_stop() {
 #[test]
 fn commands_that_remove_a_node_or_its_data_name_its_durable_queues() {
     let cluster = Cluster::start(3);
+    // A node takes only those queues along of which it has the last copy.
+    cluster.keep_one_copy("^(first|second|third)$");
+    amqp::with_channel(&cluster[2], async |channel| amqp::try_declare(&channel, "replicated", &[]).await.unwrap());
     for (node, queue) in cluster.iter().zip(["first", "second", "third"]) {
         amqp::with_channel(node, async |channel| amqp::try_declare(&channel, queue, &[]).await.unwrap());
     }
@@ -91,6 +94,7 @@ fn commands_that_remove_a_node_or_its_data_name_its_durable_queues() {
 
     cluster[1].ctl_ok(&["stop_app"]);
     names_only(cluster[1].ctl(&["reset"]), "second", "was");
+    cluster[0].ctl_ok(&["delete_queue", "replicated"]);
     wait_for("the last node to note that it is alone", SOON, || {
         cluster[0].own_file("contacts.json").filter(|contacts| !contacts.contains("w2@"))
     });

@@ -100,6 +100,8 @@ fn a_burst_to_many_queues_arrives_whole_and_in_order() {
     let mut cluster = Setup::new().http().line("memory_budget = 768MiB").lay_out(3);
     cluster[0].configure(|text| format!("{text}\nmqtt.listeners.tcp.1 = 127.0.0.1:{mqtt}\n"));
     cluster.start_all();
+    // These queues have to go on while the others have no majority.
+    cluster.keep_one_copy("^single");
     let pid = cluster[0].pid();
     let amqp = cluster[0].amqp_port();
     let http = cluster.http_port(0);

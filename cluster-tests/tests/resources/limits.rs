@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 use warren_cluster_tests::{Cluster, Node, Program, Setup, Verdict};
 
-/// Runs pika against all nodes.
+/// Runs pika against all nodes, once they all know the users and the limits.
 fn pika(cluster: &Cluster, what: &str, allowed: usize, user: &str, vhost: &str) -> Verdict {
+    cluster.await_metadata();
     Program::python("vhost_and_user_limits.py")
         .arg("--ports", cluster.ports())
         .arg("--what", what)

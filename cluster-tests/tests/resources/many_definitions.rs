@@ -128,6 +128,7 @@ fn a_connection_takes_its_many_exclusive_queues_along_when_it_closes() {
         };
         let (took, (declared, longest)) = futures_util::future::join(close, others).await;
         println!("closed with {queues} exclusive queues in {took:.1?}; meanwhile {declared} declares, the longest {longest:.1?}");
+        cluster.await_metadata();
         let left = cluster[1].ctl_rows(&["list_queues", "name"]).unwrap();
         let own = |row: &&Value| row["name"].as_str().is_some_and(|name| name.starts_with("own."));
         assert_eq!((left.iter().filter(own).count(), left.len()), (0, declared));

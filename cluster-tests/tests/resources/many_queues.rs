@@ -8,7 +8,7 @@ use futures_util::stream;
 use lapin::Channel;
 use serde_json::Value;
 use warren_cluster_tests::process::{processor_seconds, resident_megabytes};
-use warren_cluster_tests::{Cluster, Node, Stop, amqp, rounds, wait_for};
+use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, rounds, wait_for};
 
 /// Declarations and publishes under way at once.
 const AT_ONCE: usize = 64;
@@ -63,7 +63,8 @@ fn check_health_without_waking(cluster: &Cluster) {
 #[test]
 fn all_of_many_queues_are_served_and_again_after_their_leader_died() {
     let count = count();
-    let mut cluster = Cluster::start(3);
+    // Leaders that return to the restarted node would add their pauses to those of the drain.
+    let mut cluster = Setup::new().leaders_stay().start(3);
     let queues: Vec<String> = (0..count).map(|n| format!("many-{n:05}")).collect();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let (connections, declaring) = channels(&cluster[0]).await;

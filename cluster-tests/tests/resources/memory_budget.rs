@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use warren_cluster_tests::process::{peak_mebibytes, resident_megabytes};
-use warren_cluster_tests::{Cluster, Node, PortBlock, Program, Setup, Stop, scaled, wait_for};
+use warren_cluster_tests::{Cluster, Host, Node, PortBlock, Program, Setup, Stop, on_both_hosts, scaled, wait_for};
 
 const MIB: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(120);
@@ -277,9 +277,10 @@ fn a_follower_with_little_memory_has_deduplication_keys_evicted_on_all_replicas(
     wait_for("the same keys after a restart", SOON, || agree_within_the_limit(&cluster));
 }
 
-#[test]
-fn the_deduplication_keys_of_classic_queues_have_the_same_limit() {
-    let cluster = start(1, 320);
+on_both_hosts!(the_deduplication_keys_of_classic_queues_have_the_same_limit);
+
+fn the_deduplication_keys_of_classic_queues_have_the_same_limit(host: Host) {
+    let cluster = start(if host == Host::Group { 3 } else { 1 }, 320);
     cluster[0].ctl_ok(&["set_policy", "window", "^", r#"{"cache-ttl": 86400000}"#]);
     load(&cluster, "classic_keys", 10_000, 0).arg("--queues", 30).pass();
     wait_for("the eviction", SOON, || {
@@ -304,5 +305,7 @@ fn exports_of_large_messages_take_turns_on_both_of_their_nodes() {
 fn large_messages_for_a_paused_peer_hold_up_no_other_publisher() {
     // They take three times the intake of 38 MiB.
     let cluster = start(3, 512);
+    // A replicated queue would go on without the paused node.
+    cluster.keep_one_copy("^paused$");
     load(&cluster, "paused_peer", 15, 8 * MIB).arg("--pid", cluster[1].pid().expect("the node runs")).pass();
 }

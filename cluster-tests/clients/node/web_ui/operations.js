@@ -5,7 +5,7 @@ const assert = require('node:assert/strict');
 const amqp = require('amqplib');
 const { buffer } = require('node:stream/consumers');
 const { VHOST, QUEUE } = require('./driver');
-const { fill, take } = require('./queues');
+const { fill, keepOneCopy, take } = require('./queues');
 
 /** At one a second, their redrive outlasts the suite's time limit. */
 const LETTERS = 600;
@@ -114,6 +114,7 @@ module.exports = {
 
   async 'after a node dies, the others are not safe to stop'(ui) {
     const third = await ui.connect(2);
+    await keepOneCopy(ui, 'stranded');
     await third.assertQueue('stranded');
     await third.assertQueue('taken-over', { arguments: { 'x-queue-type': 'quorum' } });
     await new Promise((resolve) => third.connection.close(resolve));

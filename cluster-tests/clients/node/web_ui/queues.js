@@ -26,4 +26,11 @@ const take = async (channel, queue, count) => {
   return messages;
 };
 
-module.exports = { declare, fill, take };
+/** Gives a classic queue one copy, on the node that declares it. @type {(ui: import('./driver').Ui, queue: string) => Promise<unknown>} */
+const keepOneCopy = (ui, queue) =>
+  ui.api('PUT', ['policies', '/', `one-copy-of-${queue}`], {
+    pattern: `^${RegExp.escape(queue)}$`,
+    definition: { 'ha-mode': 'exactly', 'ha-params': 1 },
+  });
+
+module.exports = { declare, fill, keepOneCopy, take };

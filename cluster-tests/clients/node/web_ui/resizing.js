@@ -3,7 +3,7 @@
 
 const assert = require('node:assert/strict');
 const { QUEUE } = require('./driver');
-const { declare, fill, take } = require('./queues');
+const { declare, fill, keepOneCopy, take } = require('./queues');
 
 /** @typedef {import('./driver').Ui} Ui */
 
@@ -59,6 +59,9 @@ module.exports = {
     // The decommission ends this connection.
     channel.connection.removeAllListeners('error').on('error', () => {});
     await declare(channel, 'replicated', 'quorum');
+    await declare(channel, 'default', 'classic');
+    // This queue has to move to the node that stays.
+    await keepOneCopy(ui, QUEUE);
     await declare(channel, QUEUE, 'classic');
     await declare(channel, 'replies', 'classic', { exclusive: true });
     await fill(channel, QUEUE, ['kept']);
@@ -69,7 +72,7 @@ module.exports = {
     await check(ui, 'fewer replicas');
     await ui.submit('would copy');
     await ui.sees(first, ui.row(QUEUE, ui.dialog));
-    await ui.sees('not replaced', ui.row('replicated', ui.dialog));
+    for (const queue of ['replicated', 'default']) await ui.sees('not replaced', ui.row(queue, ui.dialog));
     await ui.sees(/exclusive .*'replies'.* is deleted/, ui.dialog);
     await ui.submit();
 

@@ -17,8 +17,12 @@ from growth.amqp import Amqp, message, method, send_in_background
 from growth.node import Node
 from growth.rows import connect_mqtt, until
 
-CLASSIC, QUORUM, MESSAGES = 40, 60, 1500
-NAMES = [f"q{n}" for n in range(CLASSIC + QUORUM)]
+# The caller's policy gives the first queues one copy.
+SINGLE = [f"single{n}" for n in range(40)]
+CLASSIC = [f"classic{n}" for n in range(30)]
+QUORUM = [f"quorum{n}" for n in range(30)]
+NAMES = SINGLE + CLASSIC + QUORUM
+MESSAGES = 1500
 BODIES = [b"%d" % n for n in range(MESSAGES)]
 BURST = b"".join(message("amq.fanout", "", body) for body in BODIES)
 
@@ -66,7 +70,7 @@ def check_what_follows(run: Scenario, node: Node, client: Amqp) -> None:
 
 
 def check_deletion(run: Scenario, node: Node, client: Amqp) -> None:
-    doomed = [f"doomed{n}" for n in range(16)]
+    doomed = [f"{kind}-doomed{n}" for n in range(8) for kind in ("single", "classic")]
     declare(client, doomed, "classic")
     publisher = Amqp(node, 1)
     send_in_background(publisher.socket, BURST)
@@ -85,18 +89,18 @@ def check_lost_majority(run: Scenario, node: Node, client: Amqp) -> None:
         for pid in peers:
             freeze(pid)
         publish_and_hang_up(publisher)
-        check_arrival(run, client, "while other queues have no majority", NAMES[:CLASSIC])
+        check_arrival(run, client, "while other queues have no majority", SINGLE)
     finally:
         for pid in peers:
             os.kill(pid, signal.SIGCONT)
-    check_arrival(run, client, "once the majority is back", NAMES[CLASSIC:])
+    check_arrival(run, client, "once the majority is back", CLASSIC + QUORUM)
 
 
 def main(run: Scenario) -> None:
     node = Node(json.loads(run.options.node))
     client = Amqp(node)
-    declare(client, NAMES[:CLASSIC], "classic")
-    declare(client, NAMES[CLASSIC:], "quorum")
+    declare(client, SINGLE + CLASSIC, "classic")
+    declare(client, QUORUM, "quorum")
     client.call(spec.Exchange.Bind(destination="amq.fanout", source="amq.topic", routing_key="t"))
     check_what_follows(run, node, client)
     publish_and_hang_up(unconfirmed(node))

@@ -13,6 +13,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 from scenario import Scenario
 
 FULL = {"configure": ".*", "write": ".*", "read": ".*"}
+ONE_COPY = {"ha-mode": "exactly", "ha-params": 1}
 GUEST = basic("guest:guest")
 
 equal = wait.equal
@@ -49,7 +50,14 @@ class Api:
         found = self.get(path)
         return [item["name"] for item in (found["items"] if isinstance(found, dict) else found)]
 
+    def keep_one_copy(self, queue: str) -> None:
+        self.expect(201, f"PUT policies/$/one-copy-of-{queue}", {"pattern": f"^{queue}$", "definition": ONE_COPY})
+
     def queue(self, name: str, kind: str = "classic", **body: object) -> None:
+        """Declares a durable queue. The kind `single` is a classic queue to which a policy gives one copy."""
+        if kind == "single":
+            self.keep_one_copy(name)
+            kind = "classic"
         self.expect(201, f"PUT queues/$/{name}", {"durable": True, "arguments": {"x-queue-type": kind}, **body})
 
     def publish(self, key: str, payload: str = "m", status: int = 200, **properties: object) -> Any:
@@ -77,7 +85,7 @@ class Case(Api):
     def __init__(self, scenario: Scenario, name: str, prefix: str) -> None:
         self.scenario = scenario
         self.nodes = json.loads(scenario.options.nodes)
-        super().__init__(self.nodes[0]["http"], scenario.name_of(name[5:35]), prefix)
+        super().__init__(self.nodes[0]["http"], scenario.name_of(name), prefix)
         self.expect(201, "PUT vhosts/$")
         for node in range(len(self.nodes)):
             becomes(lambda node=node: self.on(node).send("GET", "permissions/$/guest").status, 200)

@@ -12,5 +12,7 @@ def pytest_addoption(parser):
 
 @pytest.fixture
 def case(scenario, request):
-    yield Case(scenario, request.function.__name__, "/broker" if request.path.stem == "settings" else "")
+    # The runs of a case with parameters need different virtual hosts.
+    name = request.function.__name__[5:35] + (f"-{request.node.callspec.id}" if hasattr(request.node, "callspec") else "")
+    yield Case(scenario, name, "/broker" if request.path.stem == "settings" else "")
     scenario.close()

@@ -48,7 +48,10 @@ def test_a_quorum_queue_makes_no_dead_letter_for_a_local_shovel(case: Case) -> N
     check_that_refused_messages_wait(case, "quorum", {"dest-queue": "target"})
 
 
-def test_a_classic_queue_makes_none_for_a_shovel_with_a_connection(case: Case) -> None:
+@pytest.mark.parametrize("host", ["local", "group"])
+def test_a_classic_queue_makes_none_for_a_shovel_with_a_connection(case: Case, host: str) -> None:
+    if host == "local":
+        case.keep_one_copy("target")
     check_that_refused_messages_wait(case, "classic", {"dest-uri": second_node(case), "dest-queue": "target"})
 
 

@@ -59,6 +59,7 @@ def test_counts_add_up_over_nodes(case: Case) -> None:
     has(overview["queue_totals"], messages=7, messages_unacknowledged=1)
     has(overview["object_totals"], queues=1, consumers=1, exchanges=len(case.get("exchanges/$")))
     case.queue("unused", "classic")
+    case.queue("unused-single", "single")
 
     def history() -> list[int]:
         queue = case.get("queues/$/q?lengths_age=600&lengths_incr=5&msg_rates_age=600&msg_rates_incr=5")
@@ -66,9 +67,8 @@ def test_counts_add_up_over_nodes(case: Case) -> None:
         return [series["samples"][at]["sample"] for series in details for at in (0, 120)]
 
     becomes(history, [7, 0, 9, 0])
-    becomes(lambda: "idle_since" in case.get("queues/$/q"), True)
-    becomes(lambda: "idle_since" in case.get("queues/$/unused"), True)
-    for queue in ["q", "unused"]:
+    for queue in ["q", "unused", "unused-single"]:
+        becomes(lambda queue=queue: "idle_since" in case.get(f"queues/$/{queue}"), True)
         assert started <= datetime.fromisoformat(case.get(f"queues/$/{queue}")["idle_since"]).timestamp() <= time.time()
     case.expect(204, "DELETE reset")
     equal(history()[2:], [9, 9])
@@ -110,7 +110,7 @@ def test_listing_wakes_no_group(case: Case) -> None:
 
 
 def test_capacity_and_the_first_timestamp(case: Case) -> None:
-    for kind in ["classic", "quorum"]:
+    for kind in ["single", "classic", "quorum"]:
         path, channel = f"queues/$/{kind}", case.channel()
         case.queue(kind, kind)
         becomes(lambda path=path: case.get(path).get("consumer_capacity"), 0)
@@ -124,8 +124,8 @@ def test_capacity_and_the_first_timestamp(case: Case) -> None:
 
     for query in ["", "?columns=name,head_message_timestamp", "?sort=head_message_timestamp"]:
         path = f"queues/${query}"
-        becomes(lambda path=path: [queue.get("head_message_timestamp") for queue in case.on(1).get(path)], [6, 6])
-    becomes(lambda: case.ctl(1, "list_queues", "-s", "-p", case.vhost, "head_message_timestamp").split(), ["6", "6"])
+        becomes(lambda path=path: [queue.get("head_message_timestamp") for queue in case.on(1).get(path)], [6] * 3)
+    becomes(lambda: case.ctl(1, "list_queues", "-s", "-p", case.vhost, "head_message_timestamp").split(), ["6"] * 3)
 
 
 def test_raft_shows_the_log_and_the_members(case: Case) -> None:
@@ -139,7 +139,7 @@ def test_raft_shows_the_log_and_the_members(case: Case) -> None:
 
 
 def test_lists_have_no_nulls_which_rabbitmqadmin_cannot_print(case: Case) -> None:
-    for kind in ["classic", "quorum", "stream"]:
+    for kind in ["single", "classic", "quorum", "stream"]:
         case.queue(kind, kind)
     items = case.get("queues/$") + case.get("exchanges/$")
     equal([(item["name"], key) for item in items for key, value in item.items() if value is None], [])

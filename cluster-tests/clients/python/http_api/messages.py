@@ -22,7 +22,7 @@ def test_bytes_and_properties_make_the_round_trip(case: Case) -> None:
 
 
 def test_peeking_changes_nothing_and_fetching_does(case: Case) -> None:
-    for kind in ["classic", "quorum"]:
+    for kind in ["single", "classic", "quorum"]:
         case.queue(kind, kind)
         for payload in ["a", "éé", "c"]:
             case.publish(kind, payload)

@@ -54,7 +54,8 @@ def test_replicas(case: Case) -> None:
 
 def test_lost_nodes(case: Case) -> None:
     third = case.nodes[2]
-    case.queue("lost", node=third["name"])
+    case.queue("lost", "single", node=third["name"])
+    case.queue("moved", node=third["name"])
     case.queue("q", "quorum")
     case.publish("q")
     becomes(lambda: [node["safe_to_stop"] for node in case.get("cluster")["nodes"]], [True] * 3)
@@ -68,12 +69,12 @@ def test_lost_nodes(case: Case) -> None:
     becomes(lambda: [node["running"] for node in case.get("nodes")], [True, True, False])
     becomes(
         lambda: [(queue["state"], queue.get("messages")) for queue in case.get("queues/$")],
-        [("down", None), ("running", 1)],
+        [("down", None), ("running", 0), ("running", 1)],
     )
     equal(case.get(f"nodes/{third['name']}/memory"), {"memory": "not_available"})
-    has(case.get("cluster")["nodes"][0], safe_to_stop=False, critical_count=2)
-    becomes(lambda: [group["health"] for group in case.get("cluster/groups")], ["degraded"] * 2)
-    equal(len(case.expect(503, "GET health/checks/node-is-quorum-critical")["queues"]), 2)
+    has(case.get("cluster")["nodes"][0], safe_to_stop=False, critical_count=3)
+    becomes(lambda: [group["health"] for group in case.get("cluster/groups")], ["degraded"] * 3)
+    equal(len(case.expect(503, "GET health/checks/node-is-quorum-critical")["queues"]), 3)
     os.kill(case.nodes[1]["pid"], signal.SIGKILL)
     becomes(lambda: case.get("queues/$/q")["state"], "minority")
     case.expect(503, "PUT exchanges/$/x")

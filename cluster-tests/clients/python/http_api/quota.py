@@ -19,9 +19,11 @@ def await_use(case: Case, used: int | None) -> None:
 def test_a_quota_counts_each_message_once(case: Case) -> None:
     set_quota(case, 1_000_000)
     case.queue("classic", node=case.nodes[1]["name"])
+    case.queue("single", "single", node=case.nodes[2]["name"])
     case.queue("quorum", "quorum")
     case.queue("stream", "stream")
-    case.publish("classic", "c" * 100)
+    case.publish("single", "o" * 10)
+    case.publish("classic", "c" * 90)
     case.publish("quorum", "q" * 2000)
     await_use(case, 2100)
 

@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from .case import Case, equal, has
+from .case import Case, becomes, equal, has
 
 
 def test_a_put_succeeds_although_it_races_a_delete(case: Case) -> None:
@@ -27,6 +27,7 @@ def test_queues(case: Case) -> None:
     assert "inequivalent arg 'durable'" in case.expect(400, f"PUT {path}")["reason"]
     case.expect(404, "PUT queues/absent/q")
     case.expect(201, "PUT queues/$/replicated", {"arguments": {"x-queue-type": "quorum"}})
+    becomes(lambda: case.on(1).send("GET", path).status, 200)
     has(
         case.on(1).get(path), name="a/b+c", type="classic", exclusive=False, state="running", node=case.nodes[0]["name"]
     )
@@ -73,6 +74,7 @@ def test_a_bindings_location_names_it_on_every_node(case: Case) -> None:
     for arguments, location in [({}, "q/a%257Eb"), ({"n": 1}, "q/a%257Eb~N1VD3MwuvkoFDakH")]:
         reply = case.send("POST", base + "q", {"routing_key": "a~b", "arguments": arguments})
         equal((reply.status, reply.headers["location"]), (201, location))
+        becomes(lambda location=location: case.on(1).send("GET", base + location).status, 200)
         has(case.on(1).get(base + location), routing_key="a~b", arguments=arguments)
         case.expect(204, f"DELETE {base}{location}")
         case.expect(404, f"DELETE {base}{location}")

@@ -251,7 +251,7 @@ def export(run: Scenario) -> None:
 
 
 def paused_peer(run: Scenario) -> None:
-    """Many clients of the first node publish to a classic queue of the second, which is frozen. One more publishes elsewhere."""
+    """Many clients of the first node publish to a queue that only the frozen second node has. One more publishes elsewhere."""
     body = body_of(run.options.size)
     run.connect(1, heartbeat=0).channel().queue_declare("paused", durable=True)
     bystander, *channels = (declare(run) for _ in range(1 + run.options.count))

@@ -4,7 +4,7 @@ import json
 import time
 from typing import Any
 
-from amqp10.case import Case, becomes, both_types, equal
+from amqp10.case import Case, all_kinds, becomes, equal
 from harness.ctl import run_ctl
 from pika.adapters.blocking_connection import BlockingChannel
 
@@ -37,7 +37,7 @@ def hold(case: Case, queue: str, name: str, node: int = 2) -> BlockingChannel:
     return channel
 
 
-@both_types
+@all_kinds
 def test_ages_are_columns_and_gauges(case: Case) -> None:
     case.queue("empty")
     case.queue("log", 1, queue_type="stream")
@@ -66,6 +66,7 @@ def test_ages_are_columns_and_gauges(case: Case) -> None:
 
 
 def test_one_command_names_the_client_that_has_held_a_message_longest(case: Case) -> None:
+    case.keep_one_copy("^fetched$")
     for queue, kind in [("b", "quorum"), ("a", "classic"), ("fetched", "classic")]:
         case.queue(queue, 2, queue_type=kind)
     case.channel.basic_get("fetched")

@@ -4,7 +4,7 @@ import os
 import re
 import subprocess
 
-from amqp10.case import Case, becomes, both_types, equal
+from amqp10.case import Case, all_kinds, becomes, equal
 from harness.api import send
 from streams.frames import DELIVER, Client
 
@@ -41,7 +41,7 @@ def totals(case: Case, names: list[str]) -> list[float]:
     return [sum(page[f"rabbitmq_{name}"] for page in pages) for name in names]
 
 
-@both_types
+@all_kinds
 def test_the_sum_over_nodes_counts_everything_once(case: Case) -> None:
     expected = {
         "queues": 1,

@@ -2,7 +2,7 @@
 
 import re
 
-from amqp10.case import Case, becomes, both_types, equal
+from amqp10.case import Case, all_kinds, becomes, equal
 from pika import BasicProperties
 
 from .metrics import scrape, totals
@@ -38,7 +38,7 @@ def test_confirms_and_routes_count_for_their_exchange(case: Case) -> None:
     assert not any('"x69"' in sample for sample in scrape(case, "/per-object"))
 
 
-@both_types
+@all_kinds
 def test_the_head_timestamp_follows_the_head(case: Case) -> None:
     case.queue()
     for timestamp in [11, 22, None]:
@@ -50,14 +50,15 @@ def test_the_head_timestamp_follows_the_head(case: Case) -> None:
 
 def test_every_store_adds_to_the_disk_counters(case: Case) -> None:
     size, names = 100_000, ["io_write_bytes_total", "io_write_time_seconds_total"]
+    case.keep_one_copy("^single$")
     # Each replica of a stream writes to the log and to a segment.
-    for kind, copies in [("classic", 1), ("quorum", 3), ("stream", 6)]:
-        case.queue(kind, queue_type=kind)
+    for kind, copies in [("single", 1), ("classic", 3), ("quorum", 3), ("stream", 6)]:
+        case.queue(kind, queue_type="classic" if kind == "single" else kind)
         written, seconds = totals(case, names)
         case.channel.basic_publish("", kind, bytes(size), BasicProperties(delivery_mode=2))
         becomes(lambda least=written + copies * size: totals(case, names)[0] >= least, True)
         assert totals(case, names)[1] > seconds
-    equal(series(case, "queue_metrics", "queue_disk_writes_total"), {"classic": 1})
+    equal(series(case, "queue_metrics", "queue_disk_writes_total"), {"single": 1})
 
 
 def test_each_quorum_queue_has_raft_metrics(case: Case) -> None:

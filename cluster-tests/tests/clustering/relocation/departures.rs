@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use warren_cluster_tests::{Cluster, Node, Setup, Stop, amqp, runtime, wait_for};
+use warren_cluster_tests::{Cluster, Host, Node, Setup, Stop, amqp, on_both_hosts, runtime, wait_for};
 
 use super::traffic::Queue;
 use super::{LIMIT, STEADY, await_voters, complaints, found, get, items, join};
@@ -26,7 +26,8 @@ fn numbered(kind: &str, count: usize) -> Vec<String> {
 
 #[test]
 fn a_node_with_both_alarms_leaves_unless_its_disk_has_no_room_for_a_copy() {
-    let cluster = Setup::new().own_disks(512).start(3);
+    // Only a queue with one copy has to be copied on the node that leaves.
+    let cluster = Setup::new().host(Host::Local).own_disks(512).start(3);
     let decommission = ["-t", "90", "decommission", cluster[0].name()];
     let mut queues = fill(&cluster[0], &["classic-full"], 4 << 20);
     queues.extend(fill(&cluster[0], &numbered("classic-empty", 10), 0));
@@ -49,11 +50,12 @@ fn a_node_with_both_alarms_leaves_unless_its_disk_has_no_room_for_a_copy() {
     verify(&cluster[STEADY], queues);
 }
 
-#[test]
-fn a_standbys_classic_queues_outlast_a_forgotten_and_a_decommissioned_node() {
+on_both_hosts!(a_standbys_classic_queues_outlast_a_forgotten_and_a_decommissioned_node);
+
+fn a_standbys_classic_queues_outlast_a_forgotten_and_a_decommissioned_node(host: Host) {
     let primary = Setup::new().named("primary").http().start(1);
     let queues = fill(&primary[0], &numbered("classic", 20), 0);
-    let mut cluster = Setup::new().http().start(3);
+    let mut cluster = Setup::new().host(host).http().start(3);
     let standby = |node: &Node, arguments: &[&str]| {
         let output = node.command().args(["standby", "-n", node.name()]).args(arguments).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -121,8 +123,9 @@ fn a_forced_shrink_to_a_replica_that_was_still_copying_reports_the_loss() {
 #[test]
 #[ignore = "moves thousands of queues; run by make test-full"]
 fn a_node_with_a_thousand_empty_queues_leaves() {
-    for kind in ["classic", "quorum"] {
+    for kind in ["single", "classic", "quorum"] {
         let cluster = Cluster::start(4);
+        cluster.keep_one_copy(super::SINGLE);
         let queues = fill(&cluster[0], &numbered(kind, 1_000), 0);
 
         let began = Instant::now();

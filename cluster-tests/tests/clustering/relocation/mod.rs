@@ -19,6 +19,8 @@ use self::traffic::{Queue, Traffic};
 const LIMIT: Duration = Duration::from_secs(90);
 /// The founder that stays to the end. Clients and commands go through it.
 const STEADY: usize = 2;
+/// The pattern for the classic queues that are to have one copy. Such a queue moves through a temporary group.
+const SINGLE: &str = "^single";
 const MIRRORING: [&str; 4] = ["set_policy", "mirrors", "^mirrored", r#"{"ha-mode": "exactly", "ha-params": 3}"#];
 
 /// Lays out nodes in three zones, and starts the first `founders`. The others join when they start.
@@ -66,7 +68,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 /// The queues that are meant to have replicas.
 fn replicated(cluster: &Cluster) -> Vec<Value> {
     let mut groups: Vec<Value> = items(&get(cluster, "cluster/groups")).cloned().collect();
-    groups.retain(|group| group["kind"] != "metadata" && !group["name"].as_str().unwrap().starts_with("classic"));
+    groups.retain(|group| group["kind"] != "metadata" && !group["name"].as_str().unwrap().starts_with("single"));
     assert!(!groups.is_empty());
     groups
 }
@@ -162,10 +164,12 @@ fn shrink_to_three(cluster: &mut Cluster, traffic: &Traffic) {
 fn three_five_three(count: usize, backlog: usize) {
     let mut cluster = found(Setup::new(), 5, 3);
     cluster[0].ctl_ok(&MIRRORING);
+    cluster.keep_one_copy(SINGLE);
     let runtime = runtime();
     let clients = [0, 1, 2].map(|index| runtime.block_on(amqp::confirm_channel(&cluster[index])).unwrap());
     let fill = |number: usize| {
-        let name = format!("{}-{number}", ["quorum", "stream", "mirrored", "classic"][number % 4]);
+        let kinds = ["quorum", "stream", "classic", "single", "quorum", "stream", "mirrored", "single"];
+        let name = format!("{}-{number}", kinds[number % kinds.len()]);
         // Half of the backlog is in the first queue of each type.
         let bytes = backlog / 2 / count + if number < 4 { backlog / 8 } else { 0 };
         runtime.block_on(Queue::fill(&clients[number % 3].1, &name, bytes))
@@ -189,7 +193,7 @@ fn three_five_three(count: usize, backlog: usize) {
         runtime.block_on(queue.verify(&clients[STEADY].1));
     }
     let is_restored = || (items(&get(&cluster, "cluster/groups")).count() == count / 4 * 3 + 1).then_some(());
-    wait_for("classic queues without a group", LIMIT, is_restored);
+    wait_for("the queues with one copy to have no group", LIMIT, is_restored);
     assert!((0..5).all(|index| !cluster[index].log().contains("resource alarm set")));
 }
 
@@ -257,10 +261,12 @@ fn early_queues_grow_and_a_decommission_weakens_or_deletes_none_without_consent(
     let [first, second, _, fourth] = [0, 1, 2, 3].map(|index| cluster[index].name().to_owned());
     let runtime = runtime();
     let (_connection, channel) = runtime.block_on(amqp::confirm_channel(&cluster[0])).unwrap();
-    let [quorum, stream, _] =
-        ["quorum", "stream", "classic"].map(|name| runtime.block_on(Queue::fill(&channel, name, 1)));
+    cluster.keep_one_copy(SINGLE);
+    let [quorum, stream, classic, _] =
+        ["quorum", "stream", "classic", "single"].map(|name| runtime.block_on(Queue::fill(&channel, name, 1)));
     join(&mut cluster, 1);
     join(&mut cluster, 2);
+    wait_for("the classic queue's group", LIMIT, || (replicated(&cluster).len() == 3).then_some(()));
     await_voters(&cluster, &[0, 1, 2]);
 
     assert!(complaints(&cluster[STEADY], &["decommission", &second], 69).contains("no other node"));
@@ -268,7 +274,7 @@ fn early_queues_grow_and_a_decommission_weakens_or_deletes_none_without_consent(
     assert!(complaints(&cluster[STEADY], &["decommission", &second], 69).contains("one zone"));
     let request = format!("POST nodes/{first}/decommission");
     assert_eq!(api(&cluster, &request, r#"{"dryrun": true}"#).0, 400);
-    assert_eq!(items(&api(&cluster, &request, r#"{"dry_run": true}"#).1["moves"]).count(), 3);
+    assert_eq!(items(&api(&cluster, &request, r#"{"dry_run": true}"#).1["moves"]).count(), 4);
 
     cluster[STEADY].ctl_ok(&["add_member", "quorum", &fourth]);
     let findings = get(&cluster, "health/findings").to_string();
@@ -279,9 +285,9 @@ fn early_queues_grow_and_a_decommission_weakens_or_deletes_none_without_consent(
     wait_for("the node to be down", LIMIT, || {
         (get(&cluster, &format!("nodes/{first}"))["running"] == false).then_some(())
     });
-    assert!(complaints(&cluster[STEADY], &["decommission", &first], 69).contains("queue 'classic'"));
+    assert!(complaints(&cluster[STEADY], &["decommission", &first], 69).contains("queue 'single'"));
     let warnings = complaints(&cluster[STEADY], &["-t", "90", "decommission", &first, "--i-accept-data-loss"], 0);
-    assert!(warnings.contains("durable queue 'classic'"), "{warnings}");
+    assert!(warnings.contains("durable queue 'single'"), "{warnings}");
     await_voters(&cluster, &[1, 2, 3]);
 
     let (_owner, channel) = runtime.block_on(amqp::confirm_channel(&cluster[1])).unwrap();
@@ -292,7 +298,7 @@ fn early_queues_grow_and_a_decommission_weakens_or_deletes_none_without_consent(
     await_voters(&cluster, &[2, 3]);
 
     let (_reader, channel) = runtime.block_on(amqp::confirm_channel(&cluster[3])).unwrap();
-    for queue in [quorum, stream] {
+    for queue in [quorum, stream, classic] {
         runtime.block_on(queue.verify(&channel));
     }
 }

@@ -13,7 +13,7 @@ use warren_cluster_tests::amqp::{self, REPLY_TIMEOUT};
 const BACKLOG_BODY: usize = 32 << 10;
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A queue, whose name begins with its type, and what it has been sent.
+/// A queue and what it has been sent. It is a classic queue unless its name begins with `quorum` or `stream`.
 pub struct Queue {
     name: String,
     sent: u64,
@@ -79,7 +79,7 @@ impl Queue {
 #[derive(Default)]
 pub struct Traffic {
     pub is_over: AtomicBool,
-    /// A node is killed in this phase, so its classic queues may refuse a message.
+    /// A node is killed in this phase, so the queues that only it has may refuse a message.
     pub has_crash: AtomicBool,
     pub latencies: Mutex<Vec<Duration>>,
 }
@@ -90,7 +90,7 @@ impl Traffic {
             let queue = &mut queues[at];
             let began = Instant::now();
             let is_confirmed = queue.publish(channel).await;
-            let is_excused = self.has_crash.load(Ordering::Relaxed) && queue.name.starts_with("classic");
+            let is_excused = self.has_crash.load(Ordering::Relaxed) && queue.name.starts_with("single");
             assert!(is_confirmed || is_excused, "{} has refused a message", queue.name);
 
             self.latencies.lock().unwrap().push(began.elapsed());

@@ -9,7 +9,7 @@ use super::firewall::Firewall;
 use super::surfaces::Expected;
 use super::{LIMIT, declare, publish, put, replace_port};
 
-/// Three nodes with a quorum queue that the first leads, and a classic queue on the second.
+/// Three nodes with a quorum queue and a classic queue that the first leads, and a queue with one copy on the second.
 struct Site {
     cluster: Cluster,
     metrics: PortBlock,
@@ -20,6 +20,7 @@ struct Site {
 impl Site {
     fn start() -> Site {
         let metrics = PortBlock::new();
+        // A node whose disk is stalled has to stay until every surface has been asked.
         let mut cluster = Setup::new().http().faulty_disks().line("raft.disk_stall_timeout = 600s").lay_out(3);
         let listener = format!("prometheus.tcp.ip = 127.0.0.1\nprometheus.tcp.port = {}\n", metrics.amqp(0));
         cluster[0].configure(|text| text + &listener);
@@ -27,6 +28,8 @@ impl Site {
 
         cluster.start_all();
         declare(&cluster, 0, "orders", "quorum");
+        declare(&cluster, 0, "jobs", "classic");
+        cluster.keep_one_copy("^local$");
         declare(&cluster, 1, "local", "classic");
         Site { cluster, metrics, firewall }
     }
@@ -118,7 +121,7 @@ const FAULTS: &[Fault] = &[
         mend: |site| site.cluster[1..].iter().for_each(Node::resume),
     },
     Fault {
-        name: "a crash of a classic queue's node",
+        name: "a crash of the node with a queue's only copy",
         make: |site| assert!(!site.cluster[1].stop(Stop::Kill).success()),
         expected: says("critical", &["unavailable", "node_down", "at_risk"], [false, true, false]),
         mend: |site| site.cluster.restart(1),

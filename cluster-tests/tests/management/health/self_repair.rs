@@ -26,8 +26,8 @@ fn await_leaders(cluster: &Cluster, expected: &[usize]) {
 #[test]
 fn leaders_return_to_where_they_were_placed() {
     let mut cluster = Setup::new().http().line("queue_leader_return.delay = 500").start(3);
-    for queue in QUEUES {
-        declare(&cluster, 2, queue, if queue == "q5" { "stream" } else { "quorum" });
+    for (queue, kind) in QUEUES.into_iter().zip(["quorum", "quorum", "quorum", "quorum", "classic", "stream"]) {
+        declare(&cluster, 2, queue, kind);
     }
     cluster[0].ctl_ok(&["transfer_leadership", "q0", cluster[1].name()]);
     let placed = [1, 2, 2, 2, 2, 2];
@@ -62,7 +62,7 @@ fn leaders_return_to_where_they_were_placed() {
 
 #[test]
 fn a_key_keeps_leaders_where_they_are_and_only_internal_queues_regrow() {
-    let cluster = Setup::new().http().line("queue_leader_return.delay = 100").start(3);
+    let cluster = Setup::new().http().leaders_stay().line("queue_leader_return.delay = 100").start(3);
     declare(&cluster, 2, "orders", "quorum");
     cluster[2].ctl_ok(&["drain"]);
     cluster[2].ctl_ok(&["revive"]);
