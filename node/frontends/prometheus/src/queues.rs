@@ -127,7 +127,9 @@ fn write_drops(page: &mut Page, selection: &Selection, broker: &Broker) {
 fn write_disk_traffic(page: &mut Page, selection: &Selection, broker: &Broker, led: &[(GroupId, QueueStats)]) {
     let view = broker.metadata().projections().load();
     let row = |(group, _): &(GroupId, QueueStats)| {
-        let queue = view.queue_of_group(*group).filter(|queue| queue.kind == QueueKind::Classic)?;
+        // Only the classic store counts this traffic, so a replicated queue would always show zero.
+        let queue =
+            view.queue_of_group(*group).filter(|queue| queue.kind == QueueKind::Classic && !queue.is_replicated())?;
         Some((labels_of(selection, queue)?, broker.classic().disk_traffic(Some(*group))))
     };
     let rows = if selection.is_aggregated() {
