@@ -65,8 +65,7 @@ class Warren:
             for n in NODES
         ]
         for node in self.nodes:
-            # The classic queues of declarations.py are to load the metadata, and not the stalled node's Raft log.
-            node.configure(*node_list(self.nodes), "classic_queue.default_replicas = 1")
+            node.configure(*node_list(self.nodes))
             node.server += options
 
     def start(self, nodes: Sequence[int]) -> None:
@@ -76,6 +75,11 @@ class Warren:
     def metadata_leader(self) -> int:
         first = self.nodes[0]
         return find_metadata_leader([first.binary, "diagnostics"], first.environment, [node.name for node in self.nodes])
+
+    def keep_on_one_node(self, pattern: str) -> None:
+        """Gives the classic queues whose names match one copy instead of the default three."""
+        one_copy = json.dumps({"ha-mode": "exactly", "ha-params": 1})
+        self.nodes[0].run("ctl", "set_policy", "one-copy", pattern, one_copy)
 
     def power_off(self) -> None:
         # The nodes are killed first, so that none sees an error that a real power loss would not show it.

@@ -97,6 +97,10 @@ def run_round(cluster: Cluster, role: Role, queue: str, scale: float) -> dict[st
     seconds = STALL_SECONDS * scale
     new_queues = [f"{queue}-{number + 1}" for number in range(math.ceil(DECLARATIONS * scale))]
 
+    # The new queues are to load the metadata, and not the stalled node's Raft log. RabbitMQ's have one copy anyway.
+    if isinstance(cluster, brokers.Warren):
+        cluster.keep_on_one_node(f"^{queue}-")
+
     # The node that declares a queue leads it.
     with brokers.connect(healthy) as connection:
         connection.channel().queue_declare(queue, durable=True, arguments={"x-queue-type": "quorum"})
