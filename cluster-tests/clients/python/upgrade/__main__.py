@@ -43,6 +43,12 @@ def upgrade(primary: Site, standby: Site, old: Path, new: Path) -> None:
         primary.restart(new)
 
 
+def await_replicas(vhost: Vhost) -> None:
+    """The flag gives the classic backlog its default replicas, and a standby copies only a queue that has them."""
+    path = f"queues/{vhost.name}/{Backlog.__name__}-classic"
+    wait_for("the classic backlog's replicas", lambda: len(vhost.api("GET", path).get("members", [])) == NODES)
+
+
 def rehearse(primary: Site, standby: Site, old: Path, new: Path) -> None:
     for site in primary, standby:
         site.grow_to(NODES)
@@ -65,6 +71,8 @@ def rehearse(primary: Site, standby: Site, old: Path, new: Path) -> None:
     run.disconnect.set()
     wait_for("the clients to leave", lambda: not any(thread.is_alive() for backlog in backlogs for thread in backlog.threads))
 
+    await_replicas(run.vhost)
+
     # An unplanned promotion leaves the primary serving, so both clusters' queues can be read.
     standby.await_copy()
     standby.nodes[0].run("standby", "promote")
@@ -72,8 +80,7 @@ def rehearse(primary: Site, standby: Site, old: Path, new: Path) -> None:
     promoted = copy.copy(run.vhost)
     promoted.nodes = standby.nodes
     for backlog in backlogs:
-        if backlog.kind != "classic":
-            backlog.check_contents(promoted)
+        backlog.check_contents(promoted)
 
     announce("reading the primary")
     for backlog in backlogs:
