@@ -136,14 +136,11 @@ impl Run {
         let (hash, violation) = trace::summary();
         let seed = self.seed;
         let seconds = system::now() / 1000;
-        let run::Stats { faults, struck, confirmed, probes, excused, filled, stranded } = stats;
-        let verdict = match &violation {
-            None => "passed".into(),
-            // The broker promotes new replicas one by one, so a queue needs both of its first two voters for a moment.
-            Some(violation) if stranded.iter().any(|queue| violation.contains(queue)) => {
-                format!("{EXPECTED_FAILURE} a queue lost one of its first two voters: {violation}")
-            }
-            Some(violation) => format!("FAILED: {violation}"),
+        let run::Stats { faults, struck, confirmed, probes, excused, filled, known_fault } = stats;
+        let verdict = match (known_fault, &violation) {
+            (None, None) => "passed".into(),
+            (None, Some(violation)) => format!("FAILED: {violation}"),
+            (Some(fault), _) => format!("{EXPECTED_FAILURE} {fault}"),
         };
         let struck: String = struck.iter().map(|(fault, count)| format!(" struck.{fault}={count}")).collect();
         let excused: String = excused.iter().map(|(loss, count)| format!(" excused.{loss:?}={count}")).collect();
@@ -152,7 +149,7 @@ impl Run {
             "seed={seed} hash={hash:016x} seconds={seconds} faults={faults} confirmed={confirmed} probes={probes}\
              {struck}{excused}{filled} {verdict}"
         );
-        violation.is_none()
+        violation.is_none() && known_fault.is_none()
     }
 
     /// The run has a new thread, since a thread draws the keys of its hash maps only once.

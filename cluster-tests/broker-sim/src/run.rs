@@ -48,8 +48,8 @@ pub struct Stats {
     pub excused: BTreeMap<Loss, usize>,
     /// The buffers that were full at some time, if they were small.
     pub filled: BTreeSet<&'static str>,
-    /// The queues that a loss amid their conversion has left without a majority.
-    pub stranded: Vec<String>,
+    /// The known fault of the broker that is the run's only failure.
+    pub known_fault: Option<&'static str>,
 }
 
 struct Run {
@@ -93,7 +93,7 @@ pub fn run(
         struck: run.faults.struck.clone(),
         probes: run.world.probes_amid_faults.get(),
         filled: run.filled.clone(),
-        stranded: conversions::stranded(&run.world),
+        known_fault: known_fault(&run.world),
         ..Stats::default()
     };
     for ledger in run.world.ledgers.borrow().iter() {
@@ -105,6 +105,14 @@ pub fn run(
     // The process ends here, and destructors would only add to the trace.
     std::mem::forget(run);
     stats
+}
+
+fn known_fault(world: &World) -> Option<&'static str> {
+    let (_, violation) = trace::summary();
+    let Some(violation) = violation else { return world.known_fault.get() };
+    // The broker promotes new replicas one by one, so for a moment a queue needs both of two voters.
+    let is_stranded = conversions::stranded(world).iter().any(|queue| violation.contains(queue));
+    is_stranded.then_some("a queue lost one of its first two voters")
 }
 
 impl Run {

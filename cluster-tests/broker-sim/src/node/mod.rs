@@ -276,8 +276,14 @@ impl Node {
         self.disk.charge(other_program, self.disk.free_space().saturating_sub(left));
     }
 
+    /// False while the node is down, since its disk then holds nobody up.
     pub fn has_filled_disk(&self) -> bool {
-        self.disk_size.is_filled(|| self.disk.free_space())
+        self.running.is_some() && self.disk_size.is_filled(|| self.disk.free_space())
+    }
+
+    pub fn enlarge_disk(&mut self) {
+        self.disk_size = DiskSize::AMPLE;
+        self.disk.set_limit(Some(self.disk_size.0));
     }
 
     pub fn set_disk_latency(&self, ms: u64) {

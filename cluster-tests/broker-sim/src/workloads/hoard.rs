@@ -21,6 +21,8 @@ const MESSAGE_BYTES: usize = 512 << 10;
 /// More than any small disk holds.
 const MOST_MESSAGES: u64 = 280;
 const WINDOW: usize = 4;
+/// Longer than a consumer takes for the backlog, also if it first waits for the messages of a gone node's consumers.
+const DRAIN_TIME: Duration = Duration::from_secs(80);
 
 pub async fn start(world: &Rc<World>, name: &str) {
     let outlasts_faults = world.plan.classic_copies() > 1 || !world.plan.may_lose_a_node();
@@ -38,7 +40,24 @@ pub async fn start(world: &Rc<World>, name: &str) {
             world.sleep(20..300).await;
         }
         consumer::spawn(&world, &queue, &ledger, Settlement::Ack);
+        tokio::task::spawn_local(enlarge_disks_if_stuck(world, ledger));
     });
+}
+
+/// A leader takes messages for which a follower has no room. If the queue then loses another replica, it has no
+/// majority, and its consumers cannot make room. Larger disks let the run go on and show that nothing is lost.
+async fn enlarge_disks_if_stuck(world: Rc<World>, ledger: Rc<Ledger>) {
+    while world.is_publishing() {
+        sleep(TICK).await;
+    }
+    sleep(DRAIN_TIME).await;
+
+    let filled: Vec<_> = world.nodes.iter().filter(|node| node.borrow().has_filled_disk()).collect();
+    if !filled.is_empty() && !ledger.owed(&world, u64::MAX).is_empty() {
+        note!("{} does not drain, so the full disks are enlarged", ledger.name);
+        world.known_fault.set(Some("a queue waited for a replica that had no room for its leader's messages"));
+        filled.iter().for_each(|node| node.borrow_mut().enlarge_disk());
+    }
 }
 
 async fn publish(world: &World, ledger: &Ledger, until: u64) -> Attempt {
