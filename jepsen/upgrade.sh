@@ -18,6 +18,6 @@ fi
 
 for nodes in 3 5; do
   "$programs/warren-jepsen" run --bin "$programs/warren-tested" --old-bin "$old" --store "${JEPSEN_STORE:-store}" \
-    --workload rolling,classic,dead-letter,meta-set --nemesis rolling-upgrade --nodes "$nodes" \
+    --workload rolling,classic,classic-local,dead-letter,meta-set --nemesis rolling-upgrade --nodes "$nodes" \
     --concurrency 6 --rate 15 --nemesis-interval 2 --time-limit 60
 done

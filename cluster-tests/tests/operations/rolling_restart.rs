@@ -161,13 +161,13 @@ fn loaded_nodes_take_a_new_setting_binary_and_secret() {
 #[test]
 fn a_lone_node_restarts_with_consent_and_names_the_flags_to_enable() {
     let mut cluster = Setup::new().lay_out(1);
-    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-rabbitmq_4.4.0,-warren_0.10.0");
+    cluster[0].set_variable("RABBITMQ_FEATURE_FLAGS", "-rabbitmq_4.4.0,-warren_0.11.0");
     cluster.start_all();
     amqp::with_channel(&cluster[0], async |channel| amqp::try_declare(&channel, "lone", &[]).await.unwrap());
 
     assert_fails(&cluster[0], &["--dry-run"], 69, "--accept-pause");
     let done: Value = cluster[0].ctl_ok(&["rolling_restart", "--accept-pause", "--formatter", "json"]).parse().unwrap();
-    assert_eq!(done["feature_flags"], json!(["rabbitmq_4.4.0", "warren_0.10.0"]));
+    assert_eq!(done["feature_flags"], json!(["rabbitmq_4.4.0", "warren_0.11.0"]));
     assert!(done["warnings"].to_string().contains("queue 'lone'"), "{done}");
     assert_eq!(boots(&cluster), [2]);
 
@@ -318,43 +318,39 @@ fn install_version(version: &str, link: &Path) {
 
 #[test]
 fn a_release_that_cannot_take_over_restarts_no_node() {
-    const LIMIT: &str = "quorum_queue.machine_version_limit = 8";
+    const LIMIT: &str = "quorum_queue.machine_version_limit = 9";
     let mut cluster = Setup::new().lay_out(3);
     let installed = cluster.directory().join("warren");
     install(&warren_binary(), &installed);
     cluster[1].set_binary(&installed);
     for index in 0..3 {
-        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.10.0");
+        cluster[index].set_variable("RABBITMQ_FEATURE_FLAGS", "-warren_0.11.0");
     }
     cluster.start_all();
 
-    for version in ["0.8.0", "0.99.0"] {
+    for version in ["0.9.0", "0.99.0"] {
         install_version(version, &installed);
         assert_fails(&cluster[0], &[], 69, "only adjacent minor versions");
     }
-    install_version("0.9.0", &installed);
+    install_version("0.10.0", &installed);
 
     // The installed binary offers the same machine version, so only the flag rules the downgrade out.
     runtime().block_on(async {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "new").await.unwrap();
     });
-    let wait_for_version = |version: u64| {
-        wait_for("the queue's replicas", SOON, || {
-            let replicas = cluster[0].ctl_rows(&["versions"])?;
-            (replicas.iter().filter(|replica| replica["effective"] == version).count() == 3).then_some(())
-        })
-    };
-    wait_for_version(9);
+    wait_for("the queue's replicas", SOON, || {
+        let replicas = cluster[0].ctl_rows(&["versions"])?;
+        (replicas.iter().filter(|replica| replica["effective"] == 10).count() == 3).then_some(())
+    });
     cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.10.0"]);
-    assert_fails(&cluster[0], &[], 69, "release 0.9.0 cannot start, because warren_0.10.0 is enabled");
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.11.0"]);
+    assert_fails(&cluster[0], &[], 69, "release 0.10.0 cannot start, because warren_0.11.0 is enabled");
 
     // A limit that is set too late has the effect of an old release.
     install(&warren_binary(), &installed);
     add_line(&cluster[1], LIMIT);
-    wait_for_version(10);
-    assert_fails(&cluster[0], &[], 69, "machine version 10, and it would offer only 8");
+    assert_fails(&cluster[0], &[], 69, "machine version 10, and it would offer only 9");
     assert_eq!(boots(&cluster), [1, 1, 1]);
 
     // A supervisor makes no check, so the next plan has to name the node.

@@ -37,11 +37,6 @@ fn connections_links_and_messages_follow_the_standard() {
 }
 
 #[test]
-fn claims_are_refused_below_their_machine_version() {
-    suite(Setup::new().line("quorum_queue.machine_version_limit = 8"), 1, "deferral_too_early");
-}
-
-#[test]
 fn clients_manage_the_topology() {
     suite(Setup::new(), 3, "management,rabbitmq_client");
 }

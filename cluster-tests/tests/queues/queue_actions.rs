@@ -43,12 +43,6 @@ fn messages_are_found_moved_and_deleted_by_their_ids(host: Host) {
     pass(&cluster, &claim, &[0, 1, 2], "ids");
 }
 
-#[test]
-fn ids_select_nothing_while_a_node_may_be_too_old_for_them() {
-    let cluster = Setup::new().http().line("feature_flags.forced_on_init = -warren_0.10.0").start(1);
-    pass(&cluster, &PortBlock::new(), &[0], "previous_release");
-}
-
 on_both_hosts!(queues_are_paused_and_protected_and_their_deletions_are_logged);
 fn queues_are_paused_and_protected_and_their_deletions_are_logged(host: Host) {
     let (cluster, claim) = start(host);

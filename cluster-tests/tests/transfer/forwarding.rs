@@ -357,36 +357,6 @@ fn the_queue_of_a_static_shovel_is_retired_once_no_node_has_the_shovel() {
 }
 
 #[test]
-fn a_shovel_from_an_exchange_gets_its_durable_queue_with_the_flag_and_loses_nothing() {
-    let cluster = Setup::new().shovels().line("feature_flags.forced_on_init = -warren_0.10.0").start(1);
-    let node = &cluster[0];
-    let filter = json!({"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-unroutable": "drop"});
-    let refused = node.ctl(&["set_parameter", "shovel", "filter", &filter.to_string()]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("warren_0.10.0"), "{refused:?}");
-
-    node.ctl_ok(&["set_policy", "full", "^out$", r#"{"max-length": 2, "overflow": "reject-publish"}"#]);
-    let value = json!({
-        "src-uri": "amqp://", "src-exchange": "amq.fanout", "src-prefetch-count": 3,
-        "dest-uri": "amqp://", "dest-queue": "out",
-    });
-    node.ctl_ok(&["set_parameter", "shovel", "s", &value.to_string()]);
-    await_status(node, "state", "running");
-    publish_to_fanout(node, 0..20);
-    assert!(!node.ctl_ok(&["list_queues", "name"]).contains("shovel: s"));
-
-    node.ctl_ok(&["enable_feature_flag", "warren_0.10.0"]);
-    wait_for("only the durable queue to be bound", TIMEOUT, || {
-        let bindings = node.ctl_rows(&["list_bindings", "source_name", "destination_name"])?;
-        let bound = Vec::from_iter(bindings.iter().filter(|row| row["source_name"] == "amq.fanout"));
-        matches!(bound[..], [row] if row["destination_name"].as_str()?.starts_with("shovel: s")).then_some(())
-    });
-    publish_to_fanout(node, 20..30);
-    node.ctl_ok(&["clear_policy", "full"]);
-    await_queues(node, 30, 1);
-    await_status(node, "state", "running");
-}
-
-#[test]
 fn a_static_shovel_in_erlang_terms_reads_from_the_queue_that_it_declared() {
     let mut cluster = Setup::new().shovels().lay_out(1);
     let terms = r#"[{rabbit, [{consumer_timeout, undefined}]}, {rabbitmq_shovel, [{shovels, [{tap, [

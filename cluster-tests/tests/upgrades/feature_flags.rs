@@ -13,9 +13,9 @@ use warren_cluster_tests::{Cluster, Load, Node, Setup, Stop, amqp, runtime, wait
 const SOON: Duration = Duration::from_secs(60);
 const READY: Duration = Duration::from_secs(60);
 /// Makes a node act as one whose release lacks the newest machine version.
-const OLD: &str = "quorum_queue.machine_version_limit = 8\n";
+const OLD: &str = "quorum_queue.machine_version_limit = 9\n";
 /// A flag that needs the newest machine version.
-const FLAG: &str = "needs_version_9";
+const FLAG: &str = "needs_version_10";
 
 fn states(node: &Node) -> Option<BTreeMap<String, String>> {
     let rows = node.ctl_rows(&["list_feature_flags"])?;
@@ -176,15 +176,15 @@ fn a_list_decides_what_a_new_cluster_begins_with_and_nothing_later() {
 
 #[test]
 fn a_list_that_names_a_required_flag_is_accepted_and_turns_off_only_the_others() {
-    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.9.0,-khepri_db").start(3);
+    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.10.0,-khepri_db").start(3);
     for node in cluster.iter() {
         assert_eq!(state(node, "khepri_db"), "disabled");
         assert!(node.database("legacy").is_dir());
-        for flag in ["warren_0.9.0", "warren_0.10.0", "rabbitmq_4.4.0"] {
+        for flag in ["warren_0.10.0", "warren_0.11.0", "rabbitmq_4.4.0"] {
             assert_eq!(state(node, flag), "enabled", "{flag}");
         }
     }
-    let is_warning = |line: &str| line.contains("[warning]") && line.contains("warren_0.9.0");
+    let is_warning = |line: &str| line.contains("[warning]") && line.contains("warren_0.10.0");
     assert!(cluster.iter().any(|node| node.log().lines().any(is_warning)));
     amqp::declare_and_publish(&cluster[0], "served");
 }
@@ -562,7 +562,7 @@ fn a_node_without_its_file_takes_the_flags_of_the_others() {
 /// Three nodes that know [`FLAG`], of which the last lacks the machine version that it needs.
 fn with_an_old_member() -> Cluster {
     let mut cluster = Setup::new().lay_out(3);
-    (0..3).for_each(|index| define(&cluster, index, &json!({"flags": [{"name": FLAG, "machine_version": 9}]})));
+    (0..3).for_each(|index| define(&cluster, index, &json!({"flags": [{"name": FLAG, "machine_version": 10}]})));
     cluster[2].configure(|text| text + OLD);
     cluster.start_all();
     cluster
@@ -575,7 +575,7 @@ fn a_flag_that_promises_queue_behaviour_waits_for_the_last_old_member() {
     // A cluster of old and new nodes begins without it.
     assert!(cluster.iter().all(|node| state(node, FLAG) == "disabled"));
     let named = ["queue 'promised'", "w3@localhost"];
-    refused(&enable(&cluster[0], FLAG), 69, &[&named[..], &["machine version 9"]].concat());
+    refused(&enable(&cluster[0], FLAG), 69, &[&named[..], &["machine version 10"]].concat());
     cluster[2].stop(Stop::Kill);
     wait_for("the node to be missed", SOON, || {
         let output = enable(&cluster[0], FLAG);

@@ -28,6 +28,11 @@ const RELEASE_0_10_WITH_DEFAULTS: &str = "3db768a-defaults";
 const MIRRORED_LISTING: &str =
     "list_queues -p depot name type durable arguments mirrored paused protected_from_deletion";
 
+/// The oldest machine version at which a queue serves. A queue rises to it although a member is down.
+const OLDEST_SERVED: u64 = 9;
+/// The machine version that a queue reaches with all its members, before the upgrade is final.
+const VERSION_OF_0_10: u64 = 10;
+
 const SOON: Duration = Duration::from_secs(60);
 
 fn fixture(release: &str, file: &str) -> PathBuf {
@@ -89,21 +94,20 @@ fn check_listings(release: &str, host: Host, cluster: &Cluster) {
     }
 }
 
-/// The running nodes must enable the flags of 0.1 to 0.9 by themselves. They must keep the flag of 0.10 as the fixture
-/// has it, which leaves the way back to 0.9 open.
-fn check_flags(release: &str, cluster: &Cluster) {
+/// The running nodes must enable the flags of 0.1 to 0.10 by themselves. They must leave the flag of 0.11 disabled,
+/// which keeps the way back to 0.10 open.
+fn check_flags(cluster: &Cluster) {
     for node in cluster.iter().filter(|node| node.pid().is_some()) {
         let flags = wait_for("the required feature flags", SOON, || {
             let flags = node.ctl_ok(&["-q", "list_feature_flags"]);
-            (1..=9).all(|minor| flags.contains(&format!("warren_0.{minor}.0\tenabled"))).then_some(flags)
+            (1..=10).all(|minor| flags.contains(&format!("warren_0.{minor}.0\tenabled"))).then_some(flags)
         });
-        assert_eq!(flags.contains("warren_0.10.0\tenabled"), release.starts_with(RELEASE_0_10), "{flags}");
+        assert!(!flags.contains("warren_0.11.0\tenabled"), "{flags}");
     }
 }
 
-/// Enables all feature flags, and waits until the durable classic queues have got their default replicas.
-fn enable_all(node: &Node) {
-    node.ctl_ok(&["enable_feature_flag", "all"]);
+/// Waits until the durable classic queues have got their default replicas.
+fn await_default_replicas(node: &Node) {
     for vhost in node.ctl_rows(&["list_vhosts"]).unwrap() {
         let vhost = vhost["name"].as_str().unwrap();
         wait_for(&format!("the default replicas in {vhost}"), SOON, || {
@@ -118,11 +122,11 @@ fn enable_all(node: &Node) {
     }
 }
 
-/// Waits until so many replicas of a queue have machine version 8 or a later one.
-fn await_raised_version(node: &Node, queue: &str, replicas: usize) {
-    wait_for(&format!("{replicas} replicas of {queue} at version 8 or later"), SOON, || {
+/// Waits until so many replicas of a queue have the machine version `oldest` or a later one.
+fn await_raised_version(node: &Node, queue: &str, replicas: usize, oldest: u64) {
+    wait_for(&format!("{replicas} replicas of {queue} at version {oldest} or later"), SOON, || {
         let rows = node.ctl_rows(&["versions", "--queue-pattern", &format!("^{queue}$")])?;
-        let raised = rows.iter().filter_map(|row| row["effective"].as_u64()).filter(|version| *version >= 8);
+        let raised = rows.iter().filter_map(|row| row["effective"].as_u64()).filter(|version| *version >= oldest);
         (raised.count() == replicas).then_some(())
     });
 }
@@ -141,15 +145,16 @@ fn data_of_0_1_is_whole_before_and_after_all_feature_flags_are_enabled() {
     isolated(|| {
         let mut cluster = unpack(RELEASE_0_1, Setup::new());
         cluster.start_all();
-        check_flags(RELEASE_0_1, &cluster);
-        check_listings(RELEASE_0_1, Host::Local, &cluster);
+        check_flags(&cluster);
+        check_listings(RELEASE_0_1, Host::Group, &cluster);
         check_first_release(&cluster, 1);
 
-        enable_all(&cluster[0]);
+        await_default_replicas(&cluster[0]);
+        cluster[0].ctl_ok(&["enable_feature_flag", "all"]);
         cluster.kill_all();
         cluster.start_all();
         for node in cluster.iter() {
-            assert!(node.ctl_ok(&["-q", "list_feature_flags"]).contains("warren_0.10.0\tenabled"));
+            assert!(node.ctl_ok(&["-q", "list_feature_flags"]).contains("warren_0.11.0\tenabled"));
         }
         check_listings(RELEASE_0_1, Host::Group, &cluster);
         check_first_release(&cluster, 600);
@@ -161,14 +166,14 @@ fn data_of_0_1_is_served_by_two_of_its_three_nodes() {
     isolated(|| {
         let mut cluster = unpack(RELEASE_0_1, Setup::new());
         cluster.start_first(2);
-        check_flags(RELEASE_0_1, &cluster);
+        check_flags(&cluster);
         check_first_release(&cluster, 1);
-        await_raised_version(&cluster[0], "orders", 2);
+        await_raised_version(&cluster[0], "orders", 2, OLDEST_SERVED);
 
         cluster.restart(2);
-        check_flags(RELEASE_0_1, &cluster);
-        await_raised_version(&cluster[0], "orders", 3);
-        check_listings(RELEASE_0_1, Host::Local, &cluster);
+        check_flags(&cluster);
+        await_raised_version(&cluster[0], "orders", 3, VERSION_OF_0_10);
+        check_listings(RELEASE_0_1, Host::Group, &cluster);
 
         // The late node is now part of the majority.
         cluster[1].stop(Stop::Kill);
@@ -235,18 +240,21 @@ fn lay_out(release: &str) -> Cluster {
 fn open(release: &str) -> Cluster {
     let mut cluster = lay_out(release);
     cluster.start_all();
-    check_flags(release, &cluster);
+    check_flags(&cluster);
     cluster
 }
 
-/// Checks the data as the nodes have opened it, which converts no queue.
+/// Checks the data of the nodes' first start, at which the classic queues convert without an operator.
 fn check_data(release: &str) {
-    check_contents(release, "data", Host::Local, &open(release));
+    let cluster = open(release);
+    await_default_replicas(&cluster[0]);
+    check_contents(release, "data", Host::Group, &cluster);
 }
 
-/// Checks the data once all feature flags are enabled, the classic queues are converted and each node has restarted.
+/// Checks the data once the classic queues are converted, all feature flags are enabled and each node has restarted.
 fn check_upgraded_data(release: &str, mut cluster: Cluster) {
-    enable_all(&cluster[0]);
+    await_default_replicas(&cluster[0]);
+    cluster[0].ctl_ok(&["enable_feature_flag", "all"]);
     for index in 0..3 {
         assert!(cluster[index].stop(Stop::Terminate).success());
         cluster.restart(index);
@@ -385,14 +393,14 @@ fn waiting_dead_letters_of_0_4_are_passed_on_by_two_of_three_nodes() {
     isolated(|| {
         let mut cluster = lay_out(RELEASE_0_4);
         cluster.start_first(2);
-        check_flags(RELEASE_0_4, &cluster);
+        check_flags(&cluster);
         pass(RELEASE_0_4, "data", &cluster, "yard:their_obstacle_goes");
         for queue in ["refused", "unrouted"] {
-            await_raised_version(&cluster[0], queue, 2);
+            await_raised_version(&cluster[0], queue, 2, OLDEST_SERVED);
         }
 
         cluster.restart(2);
-        check_flags(RELEASE_0_4, &cluster);
+        check_flags(&cluster);
         pass(RELEASE_0_4, "data", &cluster, "yard:a_node_that_was_down");
     });
 }

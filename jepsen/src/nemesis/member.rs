@@ -173,7 +173,7 @@ async fn forgotten(field: &Field, index: NodeIndex, responds: &mut Vec<Value>) -
     field.context.note("forgetting", json!({"node": index}));
     let name = field.node(index).name();
     let (mut code, mut reply) = ask(other, "ctl", &["forget_cluster_node", name]).await;
-    // The node's unreplicated queues go with it. The previous release does not ask for the option, and refuses it.
+    // The node's unreplicated queues go with it, which needs the option.
     if reply.to_string().contains("needs --force") {
         (code, reply) = ask(other, "ctl", &["forget_cluster_node", name, "--force"]).await;
     }

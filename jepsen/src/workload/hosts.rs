@@ -14,13 +14,13 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(30);
 /// Whether durable classic queues must have their default replicas. If not, they may have any number.
 pub(super) fn has_default_replicas(options: &Options) -> bool {
     let has_users_files = options.config.is_some() || options.definitions.is_some();
-    let is_current = options.old_bin.is_none() && !Program::is_rabbitmq(&options.bin);
-    // The legacy store has no replicated classic queues, and neither has a cluster without the flag of 0.10.
+    let is_warren = !Program::is_rabbitmq(&options.bin);
+    // The legacy store has no replicated classic queues.
     let is_deciding = |line: &String| line.contains("default_replicas") || line.contains("forced_on_init");
     let has_other_settings =
         options.node_setting.iter().any(is_deciding) || options.workload.iter().any(|name| name == "migrate");
 
-    options.nodes >= DEFAULT_REPLICAS && is_current && !has_users_files && !has_other_settings
+    options.nodes >= DEFAULT_REPLICAS && is_warren && !has_users_files && !has_other_settings
 }
 
 /// Sets the policy `name`, which keeps the classic queues that match `pattern` on one node.
@@ -43,14 +43,13 @@ mod tests {
 
     #[test]
     fn the_default_replicas_are_owed_unless_an_option_may_change_them() {
-        for words in ["", "--nodes 5 --workload classic --node-setting net_ticktime=4"] {
+        for words in ["", "--nodes 5 --workload classic --node-setting net_ticktime=4", "--old-bin warren"] {
             assert!(has_default_replicas(&parse(words)), "{words}");
         }
         for words in [
             "--nodes 2",
             "--config my.conf",
             "--definitions my.json",
-            "--old-bin warren",
             "--workload migrate,classic",
             "--node-setting classic_queue.default_replicas=1",
             "--node-setting feature_flags.forced_on_init=-khepri_db",

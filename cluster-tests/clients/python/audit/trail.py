@@ -192,16 +192,16 @@ def test_the_history_is_bounded_and_outlasts_a_crash_and_a_broken_directory(node
 def test_any_node_tells_of_flags_alarms_and_lost_nodes(nodes):
     first, second, third = nodes
     for node in nodes:
-        node.configure(*node_list(nodes), "feature_flags.forced_on_init = -warren_0.10.0")
+        node.configure(*node_list(nodes), "feature_flags.forced_on_init = -warren_0.11.0")
     start_all(nodes)
 
     def await_entry(event, name, **query):
         until(lambda: name in names(first.history(event=event, **query)))
 
     until(lambda: ":feature_flags" in names(first.api("GET", "metadata", path="/:warren")["children"]))
-    second.api("PUT", "feature-flags/warren_0.10.0/enable", {})
-    await_entry("operation.enable_feature_flag", "warren_0.10.0", user="guest")
-    await_entry("feature_flag.enabled", "warren_0.10.0")
+    second.api("PUT", "feature-flags/warren_0.11.0/enable", {})
+    await_entry("operation.enable_feature_flag", "warren_0.11.0", user="guest")
+    await_entry("feature_flag.enabled", "warren_0.11.0")
     for limit, event in [("0", "alarm.set"), ("0.9", "alarm.cleared")]:
         third.ctl("set_vm_memory_high_watermark", limit)
         await_entry(event, "memory", node=third.name)

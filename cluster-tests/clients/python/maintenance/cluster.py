@@ -24,8 +24,6 @@ HOME = 0
 QUORUM_SESSIONS = 1
 # The kinds of classic queues: with the default replicas, with one copy by a policy, and with mirrors by a policy.
 CLASSIC_KINDS = ("classic", "single", "mirrored")
-# Until this feature flag is enabled, a classic queue has no replicas by default.
-REPLICAS_FLAG = "warren_0.10.0"
 
 
 def wait_for(what: str, condition: Callable[[], object]) -> None:
@@ -120,11 +118,8 @@ class Vhost:
         self.api = self.nodes[2].api
         self.api("PUT", f"vhosts/{self.name}", {})
         self.api("PUT", f"permissions/{self.name}/guest", dict.fromkeys(("configure", "write", "read"), ".*"))
-        flags = self.api("GET", "feature-flags")
-        self.replicates_by_default = any(flag["name"] == REPLICAS_FLAG and flag["state"] == "enabled" for flag in flags)
-        if self.replicates_by_default:
-            one_copy = {"ha-mode": "exactly", "ha-params": 1}
-            self.api("PUT", f"policies/{self.name}/one-copy", {"pattern": "single", "definition": one_copy})
+        one_copy = {"ha-mode": "exactly", "ha-params": 1}
+        self.api("PUT", f"policies/{self.name}/one-copy", {"pattern": "single", "definition": one_copy})
         mirrors = {"ha-mode": "exactly", "ha-params": 3, "ha-sync-mode": "automatic"}
         self.api("PUT", f"policies/{self.name}/mirrors", {"pattern": "mirrored", "definition": mirrors})
         # Changes are applied in order, so a node that lists the last policy also admits the user.
@@ -132,10 +127,6 @@ class Vhost:
 
     def is_known_to(self, node: Node) -> bool:
         return any((policy["vhost"], policy["name"]) == (self.name, "mirrors") for policy in node.api("GET", "policies"))
-
-    def has_one_copy(self, kind: str) -> bool:
-        """Whether a declared queue of this kind is only on one node."""
-        return kind == "single" or (kind == "classic" and not self.replicates_by_default)
 
     def connect(self, node: int) -> pika.BlockingConnection:
         parameters = pika.ConnectionParameters(HOST, self.nodes[node].amqp, self.name, heartbeat=0, stack_timeout=TIMEOUT)

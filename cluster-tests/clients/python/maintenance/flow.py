@@ -50,7 +50,7 @@ class Flow:
         self.offline: dict[str, str] = {}
 
     def has_one_copy(self) -> bool:
-        return self.run.vhost.has_one_copy(self.kind)
+        return self.kind == "single"
 
     def declare(self) -> None:
         self.run.vhost.declare(self.name, self.kind)

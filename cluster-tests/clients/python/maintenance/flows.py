@@ -52,7 +52,7 @@ class DeadLetters(Flow):
             client.reject()
 
     def repeated(self) -> set[int]:
-        target_restarts = self.run.restarts and self.run.vhost.has_one_copy(self.target_kind)
+        target_restarts = self.run.restarts and self.target_kind == "single"
         return set() if target_restarts else super().repeated()
 
 

@@ -95,7 +95,7 @@ class SharedSubscription(StoredSession):
     filter_prefix = "$share/group/"
 
     def has_one_copy(self) -> bool:
-        return self.run.vhost.has_one_copy(self.kind)
+        return self.kind == "single"
 
 
 class AbsentSession(StoredSession):

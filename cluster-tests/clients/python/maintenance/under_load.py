@@ -17,18 +17,17 @@ def replicas(queue: dict[str, Any]) -> set[str]:
     return {queue["node"], *queue.get("members", []), *queue.get("synchronised_slave_nodes", [])}
 
 
-def has_its_copies(vhost: Vhost, queue: dict[str, Any]) -> bool:
+def has_its_copies(queue: dict[str, Any]) -> bool:
     """Whether the queue is on one node or on at least three, as the kind in its name says."""
     name = queue["name"]
-    is_single_by_default = name.startswith("mqtt-subscription-") or vhost.has_one_copy("classic")
-    if "single" in name or ("classic" in name and is_single_by_default):
+    if "single" in name or ("classic" in name and name.startswith("mqtt-subscription-")):
         return len(replicas(queue)) == 1
     return len(replicas(queue)) >= 3
 
 
-def is_ready(vhost: Vhost, queue: dict[str, Any]) -> bool:
+def is_ready(queue: dict[str, Any]) -> bool:
     """Whether the queue has its replicas, and the MQTT client that declared it has left."""
-    return queue.get("consumers") == 0 and has_its_copies(vhost, queue)
+    return queue.get("consumers") == 0 and has_its_copies(queue)
 
 
 def counted_drops(nodes: list[Node]) -> int:
@@ -53,7 +52,7 @@ def traffic(
     flows = list(make_flows(run))
     for flow in flows:
         flow.declare()
-    wait_for("the queues", lambda: all(is_ready(vhost, queue) for queue in vhost.queues().values()))
+    wait_for("the queues", lambda: all(is_ready(queue) for queue in vhost.queues().values()))
     # A node that leaves takes its counter with it.
     staying = [node for index, node in enumerate(vhost.nodes) if index not in run.leaving]
     earlier_drops = counted_drops(staying)

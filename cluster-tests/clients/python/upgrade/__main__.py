@@ -12,7 +12,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from maintenance.cluster import FIRST_PORT, Vhost, wait_for
+from maintenance.cluster import CLASSIC_KINDS, FIRST_PORT, Vhost, wait_for
 from maintenance.flow import Run
 from maintenance.under_load import traffic
 from scenario import HOST
@@ -21,7 +21,7 @@ from upgrade import unprepared
 from upgrade.backlog import Backlog, SessionBacklog
 from upgrade.site import NODES, Site, announce
 
-FLAG = "warren_0.10.0"
+FLAG = "warren_0.11.0"
 
 
 def upgrade(primary: Site, standby: Site, old: Path, new: Path) -> None:
@@ -43,12 +43,6 @@ def upgrade(primary: Site, standby: Site, old: Path, new: Path) -> None:
         primary.restart(new)
 
 
-def await_replicas(vhost: Vhost) -> None:
-    """The flag gives the classic backlog its default replicas, and a standby copies only a queue that has them."""
-    path = f"queues/{vhost.name}/{Backlog.__name__}-classic"
-    wait_for("the classic backlog's replicas", lambda: len(vhost.api("GET", path).get("members", [])) == NODES)
-
-
 def rehearse(primary: Site, standby: Site, old: Path, new: Path) -> None:
     for site in primary, standby:
         site.grow_to(NODES)
@@ -56,7 +50,7 @@ def rehearse(primary: Site, standby: Site, old: Path, new: Path) -> None:
 
     announce("filling the backlogs")
     run = Run(Vhost(primary), set(range(NODES)), restarts=True)
-    backlogs = [Backlog(run, kind) for kind in ("classic", "mirrored", "quorum", "stream")] + [SessionBacklog(run, "quorum")]
+    backlogs = [Backlog(run, kind) for kind in (*CLASSIC_KINDS, "quorum", "stream")] + [SessionBacklog(run, "quorum")]
     for backlog in backlogs:
         backlog.declare()
         backlog.fill()
@@ -71,8 +65,6 @@ def rehearse(primary: Site, standby: Site, old: Path, new: Path) -> None:
     run.disconnect.set()
     wait_for("the clients to leave", lambda: not any(thread.is_alive() for backlog in backlogs for thread in backlog.threads))
 
-    await_replicas(run.vhost)
-
     # An unplanned promotion leaves the primary serving, so both clusters' queues can be read.
     standby.await_copy()
     standby.nodes[0].run("standby", "promote")
@@ -80,7 +72,9 @@ def rehearse(primary: Site, standby: Site, old: Path, new: Path) -> None:
     promoted = copy.copy(run.vhost)
     promoted.nodes = standby.nodes
     for backlog in backlogs:
-        backlog.check_contents(promoted)
+        # A standby copies only the queues that have replicas.
+        if not backlog.has_one_copy():
+            backlog.check_contents(promoted)
 
     announce("reading the primary")
     for backlog in backlogs:

@@ -1,4 +1,4 @@
-"""Queues whose backlogs last through the whole upgrade, and must then be complete in both clusters."""
+"""Queues whose backlogs last through the whole upgrade, and must then be complete in each cluster that has them."""
 
 import time
 from contextlib import closing

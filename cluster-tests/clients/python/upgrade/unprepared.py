@@ -14,11 +14,11 @@ from maintenance.cluster import HOME, TIMEOUT, Node, Vhost, wait_for
 
 from upgrade.site import NODES, Site
 
-WITHOUT_FLAG = "feature_flags.forced_on_init = -warren_0.9.0"
-REMEDY = "enable_feature_flag warren_0.9.0"
+WITHOUT_FLAG = "feature_flags.forced_on_init = -warren_0.10.0"
+REMEDY = "enable_feature_flag warren_0.10.0"
 LIMIT = "quorum_queue.machine_version_limit"
 # The oldest machine version with which a queue serves in this release.
-OLDEST_VERSION = 8
+OLDEST_VERSION = 9
 # The exit status of a node that needs an operator.
 EX_CONFIG = 78
 QUEUE = "kept"
@@ -122,30 +122,20 @@ def warnings(node: Node, release: Path) -> list[str]:
     return list(json.loads(checked.stdout).get("warnings", []))
 
 
-def changed_defaults_are_named(site: Site, _old: Path, new: Path) -> None:
+def a_lone_node_is_checked_only_for_its_ports(site: Site, _old: Path, new: Path) -> None:
     # A node without peers needs no flag.
     site.extra_settings[HOME] = [WITHOUT_FLAG]
     site.grow_to(1)
     node = site.nodes[HOME]
     assert warnings(node, new) == []
 
-    with socket.create_connection(("127.0.0.1", node.stomp)) as client:
-        client.sendall(b"CONNECT\naccept-version:1.2\nhost:/\nlogin:guest\npasscode:guest\n\n\0")
-        wait_for("the STOMP client to be listed", lambda: warnings(node, new))
-        [warning] = warnings(node, new)
-        assert "auto-delete:true" in warning
-    wait_for("the STOMP client to be gone", lambda: not warnings(node, new))
-
-    node.run("ctl", "add_user", "admin", "guest")
-    [warning] = warnings(node, new)
-    assert "loopback_users.admin = false" in warning
-    node.run("ctl", "change_password", "admin", "chosen")
-
-    # In the previous release, a listener without an address is open on all of them.
+    # The running node listens on all addresses. Without an address, its next boot would take that of AMQP.
     node.stop(signal.SIGTERM)
-    site.extra_settings[HOME] = [f"mqtt.listeners.tcp.1 = {node.mqtt}"]
+    site.extra_settings[HOME] = [f"mqtt.listeners.tcp.1 = 0.0.0.0:{node.mqtt}"]
     site.configure(node)
     site.start(node)
+    site.extra_settings[HOME] = [f"mqtt.listeners.tcp.1 = {node.mqtt}"]
+    site.configure(node)
     [warning] = warnings(node, new)
     assert f"port {node.mqtt}" in warning
     with socket.create_connection(("127.0.0.2", node.mqtt)):
@@ -153,10 +143,10 @@ def changed_defaults_are_named(site: Site, _old: Path, new: Path) -> None:
 
 
 def a_stopped_majority_needs_no_preparation(site: Site, _old: Path, new: Path) -> None:
-    # Machine version 4 has no outbox, so the dead letter must move into one when the version rises.
+    # The queue has a waiting dead letter when its version rises.
     route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "target"}
     at_least_once = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
-    vhost = start(site, [WITHOUT_FLAG, f"{LIMIT} = 4"], route | at_least_once)
+    vhost = start(site, [WITHOUT_FLAG, f"{LIMIT} = {OLDEST_VERSION - 1}"], route | at_least_once)
     with vhost.connect(HOME) as connection:
         channel = connection.channel()
         channel.basic_reject(channel.basic_get(QUEUE)[0].delivery_tag, requeue=False)
@@ -180,4 +170,4 @@ def a_stopped_majority_needs_no_preparation(site: Site, _old: Path, new: Path) -
     await_raised_version(site.nodes[HOME], NODES)
 
 
-STORIES = [a_missing_flag_is_refused, a_low_limit_is_refused, changed_defaults_are_named, a_stopped_majority_needs_no_preparation]
+STORIES = [a_missing_flag_is_refused, a_low_limit_is_refused, a_lone_node_is_checked_only_for_its_ports, a_stopped_majority_needs_no_preparation]

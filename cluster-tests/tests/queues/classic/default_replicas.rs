@@ -123,8 +123,9 @@ fn clearing_its_policy_returns_a_queue_on_two_nodes_to_one_copy() {
 }
 
 #[test]
-fn existing_queues_are_named_until_the_flag_and_room_allow_their_conversion() {
-    let mut cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.10.0").lay_out(3);
+fn existing_queues_are_named_until_the_flag_allows_their_conversion() {
+    // The legacy store gives no queue its default replicas.
+    let mut cluster = Setup::new().line("feature_flags.forced_on_init = -khepri_db").lay_out(3);
     cluster[1].configure(|text| text + "classic_queue.default_replicas = 1\n");
     cluster.start_all();
     let client = Client::of(&cluster[0]);
@@ -132,17 +133,32 @@ fn existing_queues_are_named_until_the_flag_and_room_allow_their_conversion() {
     client.publish(("", "jobs"), 0..100, 100, PERSISTENT);
     Client::of(&cluster[1]).declare("chosen", &[]);
     let before = findings(&cluster[0]);
-    assert!(before.contains(UNPLANNED) && before.contains("enable_feature_flag warren_0.10.0"), "{before}");
+    assert!(before.contains(UNPLANNED) && before.contains("enable_feature_flag khepri_db"), "{before}");
 
-    cluster[2].ctl_ok(&["set_disk_free_limit", "100000GB"]);
-    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.10.0"]);
+    cluster[0].ctl_ok(&["enable_feature_flag", "khepri_db"]);
+    await_replicas(&cluster[0], "jobs", 3);
+    assert_eq!(replicas(&cluster[0], "chosen"), Some(0));
+    assert!(!findings(&cluster[0]).contains(UNPLANNED));
+    client.expect("jobs", 0..100);
+}
+
+#[test]
+fn existing_queues_are_named_until_the_third_node_has_room_for_them() {
+    let mut cluster = Setup::new().lay_out_with_one_to_come(2);
+    cluster[1].configure(|text| text + "classic_queue.default_replicas = 1\n");
+    // No disk has that much room.
+    cluster[2].configure(|text| text + "disk_free_limit.absolute = 100000GB\n");
+    cluster.start_first(2);
+    let client = Client::of(&cluster[0]);
+    client.declare("jobs", &[]);
+    client.publish(("", "jobs"), 0..100, 100, PERSISTENT);
+    Client::of(&cluster[1]).declare("chosen", &[]);
+
+    cluster.restart(2);
     wait_for("the refusal", SOON, || cluster[0].log().contains("queue keeps one copy until").then_some(()));
-    wait_for("the choice to be stored", SOON, || {
-        let waiting = findings(&cluster[0]);
-        assert!(waiting.contains(UNPLANNED) && waiting.contains("queue 'jobs'"), "{waiting}");
-        (!waiting.contains("queue 'chosen'")).then_some(())
-    });
-
+    let waiting = findings(&cluster[0]);
+    assert!(waiting.contains(UNPLANNED) && waiting.contains("queue 'jobs'"), "{waiting}");
+    assert!(!waiting.contains("queue 'chosen'"), "{waiting}");
     cluster[0].ctl_ok(&["check_if_node_is_mirror_sync_critical"]);
 
     cluster[2].ctl_ok(&["set_disk_free_limit", "1MB"]);

@@ -54,7 +54,7 @@ fn denied_mirroring_is_refused_in_policies_and_dropped_from_imports() {
 
 #[test]
 fn a_queue_that_is_mirrored_during_an_upgrade_gets_a_mirror_on_the_older_node() {
-    const LIMIT: &str = "quorum_queue.machine_version_limit = 8";
+    const LIMIT: &str = "quorum_queue.machine_version_limit = 9";
     let mut cluster = Setup::new().lay_out(2);
     cluster[1].configure(|text| format!("{text}\n{LIMIT}\n"));
     cluster.start_all();
@@ -68,7 +68,7 @@ fn a_queue_that_is_mirrored_during_an_upgrade_gets_a_mirror_on_the_older_node() 
 
     Client::of(&cluster[0]).declare("q", &[]);
     cluster[0].ctl_ok(&MIRROR_ALL);
-    await_two_voters_at(&cluster[0], 8);
+    await_two_voters_at(&cluster[0], 9);
 
     cluster[1].stop(Stop::Kill);
     cluster[1].configure(|text| text.replace(LIMIT, ""));
