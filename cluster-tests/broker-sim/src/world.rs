@@ -12,7 +12,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use warren_broker::Broker;
 use warren_broker::feature_flags::catalogue::KHEPRI_DB;
-use warren_broker::queue::protocol::QueueStats;
+use warren_broker::queue_rpc::protocol::QueueStats;
 use warren_net::tcp::simulation::Network;
 use warren_proto::ids::GroupId;
 

@@ -28,7 +28,7 @@ use warren_metastore::records::{Node, NodeMaintenance, Queue, Standby, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::group::GroupRequest;
 use warren_queue_host::queue::machine::GroupMachine;
-use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_raft::driver::{ChangeError, MemberChange, Removal};
 use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;

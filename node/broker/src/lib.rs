@@ -62,7 +62,7 @@ pub use warren_cluster::{
 };
 pub use warren_queue_host::capabilities::Capabilities;
 pub use warren_queue_host::error::BrokerError;
-pub use warren_queue_host::queue::protocol::{Attributes, ConsumerStatus, QueuedMessage, Settlement};
+pub use warren_queue_host::queue_rpc::protocol::{Attributes, ConsumerStatus, QueuedMessage, Settlement};
 pub use warren_queue_host::queue_rpc::restarts::HomeStatus;
 pub use warren_queue_host::queue_rpc::router::QueueRouter;
 pub use warren_queue_host::route::Route;

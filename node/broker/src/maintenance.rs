@@ -16,7 +16,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{MaintenanceStatus, NodeMaintenance};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::machine::GroupMachine;
-use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 use warren_raft::runtime::Host;

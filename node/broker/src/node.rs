@@ -16,6 +16,8 @@ use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, Reference, SessionRef};
 use warren_queue_host::error::BrokerError;
+use warren_queue_host::queue_rpc::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
+use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_raft::driver::STAGING_BYTES;
 use warren_raft::log_store::{LogStore, LogStoreStats};
 use warren_raft::machine::EntryReader;
@@ -48,8 +50,6 @@ use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::cursor::{Cursor, CursorError};
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
-use warren_queue_host::queue::protocol::{Delivery, QueueReply, QueueRequest, QueueStats};
-use warren_queue_host::queue::queue_transport::QueueTransport;
 use warren_queue_host::queue::scan::Scan;
 pub use warren_queue_host::queue_rpc::router::QUEUE_TIMEOUT;
 use warren_queue_host::queue_rpc::router::QueueRouter;
@@ -396,7 +396,7 @@ impl Broker {
     /// The sizes of up to `count` of a queue's largest message groups, each with a message that has the group's name.
     /// The queue must run here.
     #[warren_env::boxed]
-    pub async fn largest_groups(&self, queue: GroupId, count: usize) -> Vec<(u64, crate::queue::protocol::Body)> {
+    pub async fn largest_groups(&self, queue: GroupId, count: usize) -> Vec<(u64, crate::queue_rpc::protocol::Body)> {
         self.hosts.largest_groups(queue, count).await
     }
 

@@ -9,7 +9,7 @@ use warren_cluster::metadata::Observer;
 use warren_files::stats::{Operations, READS, REOPENS, SEEKS, SYNCS, WRITES};
 use warren_metastore::records::{Delta, Queue};
 use warren_proto::ids::{GroupId, NodeId};
-use warren_queue_host::queue::protocol::QueueStats;
+use warren_queue_host::queue_rpc::protocol::QueueStats;
 use warren_queue_host::stats::{Metric, Stats, Subject};
 
 use crate::node::Broker;

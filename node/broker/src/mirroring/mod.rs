@@ -36,7 +36,7 @@ use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::quarantine::Quarantine;
-use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::runtime::Host;
 

@@ -37,7 +37,7 @@ use warren_queue_host::error::{BrokerError, Failure, Restriction, Unavailable};
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::exclusive::OwnQueues;
 use warren_queue_host::queue::hosts::QueueHosts;
-use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::registry::Sessions;
 use warren_queue_host::stats::Stats;

@@ -20,7 +20,7 @@ use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::error::{
     BrokerError, Failure, Lock, Missing, Precondition, Refusal, Unavailable, Unsupported, no_queue,
 };
-use warren_queue_host::queue::protocol::QueueStats;
+use warren_queue_host::queue_rpc::protocol::QueueStats;
 use warren_queue_host::stats::{Metric, Subject};
 
 use super::admin::{check_unprotected, recheck_unprotected};

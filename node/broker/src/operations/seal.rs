@@ -18,7 +18,7 @@ use warren_metastore::records::{Queue, QueueKind, Stored};
 use warren_metastore::tree::MetaError;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 use warren_queue_host::error::{BrokerError, Unavailable};
-use warren_queue_host::queue::protocol::QueueStats;
+use warren_queue_host::queue_rpc::protocol::QueueStats;
 use warren_raft::defect::Defect;
 
 use super::rules::ATTEMPTS;

@@ -18,7 +18,7 @@ use warren_cluster::metadata::Metadata;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
-use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_raft::runtime::Host;
 
 use crate::config::NodeConfig;

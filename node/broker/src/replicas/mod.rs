@@ -25,7 +25,7 @@ use warren_metastore::records::{self, Queue, Stored};
 use warren_proto::ids::{MemberUid, NodeId};
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;
-use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::driver::ChangeError;
 use warren_raft::log_store::MemberRole;

@@ -12,7 +12,7 @@ use warren_queue_host::queue::group::{CheckpointConfig, GroupContext};
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::key_eviction;
 use warren_queue_host::queue::quarantine::Quarantine;
-use warren_queue_host::queue::queue_transport::QueueTransport;
+use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::{ClientSettings, QueueRouter};
 use warren_queue_host::recent_history::RecentHistory;
 use warren_queue_host::standby::StandbyContext;

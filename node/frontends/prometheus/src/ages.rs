@@ -1,7 +1,7 @@
 //! How long messages have waited in the queues that this node leads.
 
 use warren_broker::Broker;
-use warren_broker::queue::protocol::QueueStats;
+use warren_broker::queue_rpc::protocol::QueueStats;
 use warren_management::metrics::page::{Page, Row};
 use warren_management::stats::ages;
 use warren_metastore::records::QueueKind;

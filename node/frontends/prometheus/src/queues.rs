@@ -2,7 +2,7 @@
 
 use warren_broker::Broker;
 use warren_broker::identity::queue_type;
-use warren_broker::queue::protocol::QueueStats;
+use warren_broker::queue_rpc::protocol::QueueStats;
 use warren_broker::stats::Subject;
 use warren_management::metrics::page::{Column, Page, Row, labels};
 use warren_management::stats::consumer_capacity;

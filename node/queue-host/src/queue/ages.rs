@@ -15,7 +15,7 @@ use warren_queues::quorum::stored_due_time;
 
 use super::heads::READ_BUDGET;
 use super::hosts::QueueHosts;
-use super::protocol::QueueStats;
+use crate::queue_rpc::protocol::QueueStats;
 use crate::stream::Reader;
 
 /// When each delivery, by consumer and id, was first seen.

@@ -9,7 +9,7 @@ use warren_raft::machine::Role;
 
 use super::hosts::QueueHosts;
 use super::machine::GroupMachine;
-use super::protocol::QueueStats;
+use crate::queue_rpc::protocol::QueueStats;
 
 /// How long a member may take to get a read index. The caller asks again, and then finds any new leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

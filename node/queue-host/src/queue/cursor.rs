@@ -19,8 +19,8 @@ use warren_raft::runtime::HostError;
 use super::classic::ClassicSource;
 use super::hosts::QueueHosts;
 use super::machine::GroupMachine;
-use super::protocol::{Body, Delivery, QueueReply, QueueRequest, Room, load_bodies};
 use crate::error::BrokerError;
+use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Room, load_bodies};
 use crate::queue_rpc::router::{QUEUE_TIMEOUT, QueueRouter};
 
 /// Messages that are read at once. Each may have headers of unknown size.

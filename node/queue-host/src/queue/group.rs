@@ -35,9 +35,9 @@ use warren_raft::machine::{
 use self::leader::Leader;
 use self::replica::Replica;
 use crate::queue::check_budget::CheckBudget;
-use crate::queue::protocol::ToQueue;
 use crate::queue::unattended::{UnattendedSignal, UnattendedWatch};
 use crate::queue_rpc::inline_handling::{SMALL_BYTES, SMALL_ITEMS};
+use crate::queue_rpc::protocol::ToQueue;
 use crate::standby::Content as _;
 
 pub use checkpoint::CheckpointConfig;

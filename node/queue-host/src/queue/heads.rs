@@ -11,8 +11,8 @@ use warren_proto::message::Message;
 
 use super::ages::AgeCache;
 use super::hosts::QueueHosts;
-use super::protocol::{Body, Delivery, load_bodies};
 use crate::dead_letter::deaths::is_redriven;
+use crate::queue_rpc::protocol::{Body, Delivery, load_bodies};
 
 /// Time after which a call reads no further message from disk. Later calls go on with the rest.
 pub(super) const READ_BUDGET: Duration = Duration::from_millis(250);

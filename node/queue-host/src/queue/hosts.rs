@@ -15,8 +15,8 @@ use warren_raft::runtime::{CreateError, Host, HostError};
 use super::classic::ClassicHost;
 use super::group::{GroupContext, GroupRequest, refuse};
 use super::machine::{GroupMachine, MemberRequest};
-use super::protocol::{NO_TERM, QueueItem, ToQueue};
-use super::queue_transport::{LocalQueues, QueueTransport};
+use crate::queue_rpc::protocol::{NO_TERM, QueueItem, ToQueue};
+use crate::queue_rpc::queue_transport::{LocalQueues, QueueTransport};
 use crate::queue_rpc::router::QueueLocator;
 
 /// The hosts of this node's queues, one per queue type.

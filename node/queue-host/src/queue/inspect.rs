@@ -8,7 +8,7 @@ use warren_raft::machine::Role;
 
 use super::hosts::QueueHosts;
 use super::machine::GroupMachine;
-use super::protocol::{Body, Delivery, QueueStats, load, load_bodies};
+use crate::queue_rpc::protocol::{Body, Delivery, QueueStats, load, load_bodies};
 
 /// Bytes of messages that one peek reads, unless its first message alone has more.
 pub(super) const PEEK_BYTES: usize = 16 << 20;

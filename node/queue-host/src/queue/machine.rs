@@ -14,8 +14,8 @@ use warren_raft::machine::{
 };
 
 use super::group::{GroupContext, GroupRequest, HandoverRequest, OutboxRequest, QuorumMachine};
-use super::protocol::{Delivery, QueueStats};
 use super::stream::StreamMachine;
+use crate::queue_rpc::protocol::{Delivery, QueueStats};
 use crate::standby::{AppendRecords, Member, is_marked};
 use crate::stream::Streams;
 

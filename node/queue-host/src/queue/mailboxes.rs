@@ -2,8 +2,10 @@
 
 use warren_proto::ids::{GroupId, NodeId};
 
-use super::protocol::{NO_TERM, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
-use super::queue_transport::QueueTransport;
+use crate::queue_rpc::protocol::{
+    NO_TERM, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession,
+};
+use crate::queue_rpc::queue_transport::QueueTransport;
 
 /// The stats of this node's queues: all, or those among `only`.
 pub(super) fn local_stats(

@@ -26,5 +26,4 @@ mod stream;
 pub mod unattended;
 pub mod versions;
 
-pub use crate::queue_rpc::{protocol, queue_transport};
 pub use heads::Head;

@@ -5,7 +5,7 @@
 
 use warren_proto::ids::SessionRef;
 
-use super::protocol::QueueEvent;
+use crate::queue_rpc::protocol::QueueEvent;
 
 /// The notice of room.
 pub(super) const NOTICE: QueueEvent = QueueEvent::Status { reject: false };

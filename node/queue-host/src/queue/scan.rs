@@ -14,7 +14,7 @@ use warren_raft::runtime::Host;
 use super::hosts::QueueHosts;
 use super::machine::GroupMachine;
 use super::pins::PinnedRanges;
-use super::protocol::{Body, BodySource, Delivery, load_bodies};
+use crate::queue_rpc::protocol::{Body, BodySource, Delivery, load_bodies};
 
 /// The most log entries that are read at a time. This bounds the memory for message headers, whose size is unknown
 /// until they are read.

@@ -12,7 +12,7 @@ use warren_raft::machine::{Applied, GroupCx, StateMachine};
 use super::{Kept, SizeIndex};
 use crate::queue::group::{FrozenBacklog, GroupRequest};
 use crate::queue::machine::MemberRequest;
-use crate::queue::protocol::ToQueue;
+use crate::queue_rpc::protocol::ToQueue;
 
 /// A machine's state, and where its messages are.
 #[derive(Default)]

@@ -28,7 +28,7 @@ use super::reader::MappedLog;
 use super::wire::{Action, Head, Position, Record, Status, Succession, without_record};
 use crate::queue::group::{GroupContext, GroupRequest};
 use crate::queue::machine::MemberRequest;
-use crate::queue::protocol::{QueueItem, QueueRequest};
+use crate::queue_rpc::protocol::{QueueItem, QueueRequest};
 
 /// The argument that marks a member as started in a standby's virtual host.
 const COPY_ARGUMENT: &str = "x-warren-standby-copy";

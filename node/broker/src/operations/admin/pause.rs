@@ -5,7 +5,7 @@ use warren_cluster::metadata::WriteError;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Pause, QueueKind};
 use warren_metastore::tree::MetaError;
-use warren_queue_host::queue::protocol::QueueRequest;
+use warren_queue_host::queue_rpc::protocol::QueueRequest;
 use warren_queues::PauseEpoch;
 
 use super::AdminError;

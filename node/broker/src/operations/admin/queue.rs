@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use warren_cluster::events::{Attributed, RequestDetails, Requester};
 use warren_metastore::projections::QueueTarget;
-use warren_queue_host::queue::protocol::QueueStats;
+use warren_queue_host::queue_rpc::protocol::QueueStats;
 
 use super::AdminError;
 use crate::access::{Permission, Resource};

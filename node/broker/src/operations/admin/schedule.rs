@@ -6,7 +6,7 @@ use warren_metastore::records::QueueKind;
 use warren_proto::message::directives::{InvalidScheduleId, schedule_digest};
 use warren_proto::table::FieldTable;
 use warren_queue_host::error::{BrokerError, Failure};
-use warren_queue_host::queue::protocol::{QueueReply, QueueRequest};
+use warren_queue_host::queue_rpc::protocol::{QueueReply, QueueRequest};
 
 use super::AdminError;
 use crate::access::Permission;

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use tracing::error;
 use warren_broker::direct_reply::NO_QUEUE;
-use warren_broker::queue::protocol::{Body, QueueEvent, ToSession};
+use warren_broker::queue_rpc::protocol::{Body, QueueEvent, ToSession};
 use warren_broker::{Delivered, Output};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::amqp091::{

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use warren_broker::Broker;
 use warren_broker::direct_reply::IssuedAddress;
-use warren_broker::queue::protocol::{Delivery, QueueEvent};
+use warren_broker::queue_rpc::protocol::{Delivery, QueueEvent};
 use warren_proto::amqp091::{ProtocolError, ReplyCode, ShortStr};
 
 use super::Channel;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use warren_broker::queue::protocol::QueueEvent;
+use warren_broker::queue_rpc::protocol::QueueEvent;
 use warren_broker::{HoldReason, SessionEvent};
 use warren_connection::{Blocking, DeferredClose, Demand};
 use warren_env::time::Instant;

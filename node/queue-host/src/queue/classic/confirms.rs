@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use smallvec::SmallVec;
 use warren_proto::ids::SessionRef;
 
-use crate::queue::protocol::EnqueueOutcome;
+use crate::queue_rpc::protocol::EnqueueOutcome;
 
 /// The most confirms that are sent ahead of their writes. Each leaves a callback in the store, so a stalled disk has to
 /// stop the publishers in the end.

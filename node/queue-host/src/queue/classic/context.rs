@@ -11,7 +11,7 @@ use warren_proto::ids::{GroupId, NodeId};
 use super::journal::JournalWriter;
 use crate::dead_letter::DeadLetters;
 use crate::queue::group::GateTotals;
-use crate::queue::queue_transport::QueueTransport;
+use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::queue_rpc::registry::Sessions;
 
 /// What the classic queues of this node share.

@@ -8,7 +8,7 @@ use warren_queues::Selection;
 
 use super::ClassicHost;
 use super::queue::{ClassicQueue, Phase};
-use crate::queue::protocol::{Body, Delivery};
+use crate::queue_rpc::protocol::{Body, Delivery};
 
 /// A handle to one running instance of a queue. Message positions are unique only within an instance, so the methods
 /// return `None` once it has stopped.

@@ -12,7 +12,7 @@ use warren_proto::table::FieldTable;
 use warren_queues::quorum::Handling;
 
 use super::queue::{ClassicQueue, Phase, State};
-use crate::queue::protocol::Room;
+use crate::queue_rpc::protocol::Room;
 
 /// The most messages and bytes that are read for their keys before the queue is locked again.
 const PAGE_MESSAGES: usize = 1024;

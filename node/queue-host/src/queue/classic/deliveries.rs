@@ -9,7 +9,7 @@ use warren_queues::classic::{Assigned, Machine};
 use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 
 use super::queue::{ClassicQueue, Phase};
-use crate::queue::protocol::{Body, BodySource, DELIVERY_BYTES, Delivery, QueueEvent, Room};
+use crate::queue_rpc::protocol::{Body, BodySource, DELIVERY_BYTES, Delivery, QueueEvent, Room};
 
 /// Bytes that one operation takes from the cache. The rest is read as fast as its receivers take it.
 const EAGER_BYTES: usize = 2 << 20;

@@ -8,7 +8,7 @@ use warren_queues::{RecentPurges, quorum};
 
 use super::ClassicHost;
 use super::queue::Phase;
-use crate::queue::protocol::QueueEvent;
+use crate::queue_rpc::protocol::QueueEvent;
 
 impl ClassicHost {
     /// Holds the content of the messages.

@@ -21,8 +21,8 @@ use super::context::Context;
 use super::journal::{Journal, Replay};
 use super::queue::{ClassicQueue, State};
 use crate::queue::inspect::PEEK_BYTES;
-use crate::queue::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
 use crate::queue::unattended::UnattendedWatch;
+use crate::queue_rpc::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
 
 /// The queues that were recovered from the store.
 #[derive(Default)]

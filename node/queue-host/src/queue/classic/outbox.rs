@@ -20,7 +20,7 @@ use super::ClassicHost;
 use super::journal::{Header, Journal};
 use super::queue::{ClassicQueue, Phase, State};
 use crate::outbox::{Call, Source, SourceConfig, Strategy, WorkerHandle, WorkerSpec};
-use crate::queue::protocol::{Body, QueueEvent};
+use crate::queue_rpc::protocol::{Body, QueueEvent};
 
 /// The number of letters, besides the parked ones, that an outbox may hold even when the node's budget for outboxes is spent. Further dead
 /// letters wait in the machine, where they cost no more than ready messages, so none is dropped because of a slow

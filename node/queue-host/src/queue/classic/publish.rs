@@ -12,8 +12,8 @@ use warren_queues::outbox::Stamp;
 use super::confirms::{Confirm, OutcomeRuns};
 use super::deduplication;
 use super::queue::{ClassicQueue, State};
-use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueuedMessage};
 use crate::queue::put::Mark;
+use crate::queue_rpc::protocol::{EnqueueOutcome, QueueEvent, QueuedMessage};
 
 impl ClassicQueue {
     /// Whether messages must outlast a restart, unless they are transient. The queue of an MQTT shared subscription can

@@ -20,9 +20,9 @@ use super::context::Context;
 use super::outbox::Outbound;
 use crate::key_budget::KeyCharge;
 use crate::queue::check_budget::CheckBudget;
-use crate::queue::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue::room::{self, RoomWaiters};
 use crate::queue::unattended::UnattendedSignal;
+use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::sequencer::Sequencer;
 
 /// A deleted queue with more messages than this is emptied on a blocking thread, so that it does not hold up the

@@ -10,7 +10,7 @@ use warren_queues::{ConsumerId, ConsumerKey, ConsumerMeta, Origin};
 
 use super::queue::{ClassicQueue, Phase, State};
 use super::stats::{counts, stats};
-use crate::queue::protocol::{Continuity, QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue};
+use crate::queue_rpc::protocol::{Continuity, QueueEvent, QueueItem, QueueReply, QueueRequest, Settlement, ToQueue};
 
 impl ClassicQueue {
     /// Carries out a request item by item, or returns it if the queue has stopped or the request is out of order.

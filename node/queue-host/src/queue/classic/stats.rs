@@ -4,8 +4,8 @@
 //! nothing, so they are neither listed nor counted.
 
 use super::queue::State;
-use crate::queue::protocol::{ConsumerStats, ConsumerStatus, QueueStats};
 use crate::queue_rpc::evictions::Evictions;
+use crate::queue_rpc::protocol::{ConsumerStats, ConsumerStatus, QueueStats};
 
 /// The counts that the reply to a declare needs.
 pub(super) fn counts(state: &State, evictions: &Evictions) -> QueueStats {

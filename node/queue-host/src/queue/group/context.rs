@@ -11,7 +11,7 @@ use warren_queues::quorum::PriorityMode;
 
 use super::{CheckpointConfig, GateTotals};
 use crate::dead_letter::DeadLetters;
-use crate::queue::queue_transport::QueueTransport;
+use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::session::registry::Sessions;
 use crate::standby::StandbyContext;
 

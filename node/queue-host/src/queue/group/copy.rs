@@ -8,7 +8,7 @@ use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
 use super::{FrozenBacklog, QuorumMachine};
 use crate::queue::machine::MemberRequest;
-use crate::queue::protocol::{QueueItem, ToQueue};
+use crate::queue_rpc::protocol::{QueueItem, ToQueue};
 use crate::standby::{Comparison, Content, Image, Kept, SizeIndex};
 
 impl Content for QuorumMachine {

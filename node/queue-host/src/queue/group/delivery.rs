@@ -8,7 +8,7 @@ use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 use warren_raft::machine::GroupCx;
 
 use super::replica::Replica;
-use crate::queue::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, Room, ToSession};
+use crate::queue_rpc::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, Room, ToSession};
 
 impl Replica {
     /// Sends deliveries on, in events of a bounded size.

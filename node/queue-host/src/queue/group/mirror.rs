@@ -20,8 +20,8 @@ use warren_raft::machine::{GroupCx, Refusal, Role, StateMachine as _};
 use super::QuorumMachine;
 use super::replica::Replica;
 use super::requests::{append, command};
-use crate::queue::protocol::{Body, BodySource, Delivery, QueueRequest, load};
-use crate::queue::queue_transport::QueueTransport;
+use crate::queue_rpc::protocol::{Body, BodySource, Delivery, QueueRequest, load};
+use crate::queue_rpc::queue_transport::QueueTransport;
 
 /// The `x-queue-type` of a member that must not serve before it has imported its queue. No client can declare it.
 const STANDBY: &str = "classic-standby";

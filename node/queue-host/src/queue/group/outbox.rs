@@ -13,7 +13,7 @@ use super::{GroupContext, QuorumMachine};
 use crate::dead_letter::{CROWDED, DeadLetters, DropCause, Treatment};
 use crate::outbox::{Call, DrainProgress, Source, SourceConfig, Strategy, WorkerSpec};
 use crate::queue::machine::MemberRequest;
-use crate::queue::protocol::Body;
+use crate::queue_rpc::protocol::Body;
 
 /// A request to a member that concerns its outbox.
 #[derive(Debug)]

@@ -17,8 +17,8 @@ use super::headers::HeaderBytes;
 use super::mirror::MirrorState;
 use crate::key_budget::KeyCharge;
 use crate::queue::pins::Pins;
-use crate::queue::protocol::{QueueEvent, ToSession};
 use crate::queue_rpc::evictions::Losses;
+use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 
 /// The replicated queue, and the local state that outlasts a term.
 pub(super) struct Replica {

@@ -8,8 +8,8 @@ use warren_raft::defect::Defect;
 use warren_raft::machine::{GroupCx, Refusal};
 
 use super::replica::Replica;
-use crate::queue::protocol::{QueueEvent, QueueItem, QueueRequest, Settlement, ToQueue, ToSession};
-use crate::queue::queue_transport::QueueTransport;
+use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueRequest, Settlement, ToQueue, ToSession};
+use crate::queue_rpc::queue_transport::QueueTransport;
 
 impl Replica {
     /// Whether `item` is an acknowledgement or a `Sent` report that will not cause another delivery.

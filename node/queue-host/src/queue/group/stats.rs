@@ -11,7 +11,7 @@ use super::QuorumMachine;
 use super::replica::Replica;
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::pins::PinnedRanges;
-use crate::queue::protocol::{Body, ConsumerStats, Continuity, Delivery, QueueEvent, QueueStats, Room};
+use crate::queue_rpc::protocol::{Body, ConsumerStats, Continuity, Delivery, QueueEvent, QueueStats, Room};
 
 impl QuorumMachine {
     /// Up to `count` messages from `offset` on: the ready ones, and then those that wait.

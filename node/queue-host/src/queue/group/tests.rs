@@ -14,10 +14,10 @@ use super::leader::{CONFIGURE_MS, RECHECK_MS};
 use super::requests::command;
 use super::*;
 use crate::dead_letter::DeadLetters;
-use crate::queue::protocol::{
+use crate::queue_rpc::protocol::{
     DELIVERY_BYTES, QueueEvent, QueueItem, QueueRequest, QueuedMessage, Settlement, ToSession,
 };
-use crate::queue::queue_transport::QueueTransport;
+use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::session::registry::{EventReceiver, NoLog, SessionEvent, Sessions};
 
 const GROUP: GroupId = GroupId(7);

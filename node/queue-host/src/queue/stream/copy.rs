@@ -9,7 +9,7 @@ use warren_queues::stream::Stream;
 use warren_raft::machine::{Applied, GroupCx, StateMachine};
 
 use super::StreamMachine;
-use crate::queue::protocol::ToQueue;
+use crate::queue_rpc::protocol::ToQueue;
 use crate::standby::{Comparison, Content, Image, Kept, SizeIndex};
 
 impl Content for StreamMachine {

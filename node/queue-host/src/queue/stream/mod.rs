@@ -26,7 +26,7 @@ use warren_stream_store::Blob;
 
 use super::group::{GroupContext, GroupRequest, refusal, refuse};
 use super::metadata_wait::MetadataWait;
-use super::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToQueue, ToSession};
+use crate::queue_rpc::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToQueue, ToSession};
 use crate::queue_rpc::sequencer::Sequencer;
 use crate::stream::{Replica, Streams};
 

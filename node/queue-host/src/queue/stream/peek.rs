@@ -8,7 +8,7 @@ use warren_proto::message::Record;
 use warren_proto::stream::{OffsetSpec, plain_messages};
 
 use crate::queue::inspect::PEEK_BYTES;
-use crate::queue::protocol::{Body, Delivery, Room};
+use crate::queue_rpc::protocol::{Body, Delivery, Room};
 use crate::queue_rpc::router::QUEUE_TIMEOUT;
 use crate::stream::{Reader, Streams};
 

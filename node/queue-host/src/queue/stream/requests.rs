@@ -11,7 +11,7 @@ use warren_raft::machine::GroupCx;
 use warren_raft::runtime::clock::wall_offset_ms;
 
 use super::StreamMachine;
-use crate::queue::protocol::{
+use crate::queue_rpc::protocol::{
     ConsumerStats, ConsumerStatus, QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue,
 };
 

@@ -8,7 +8,7 @@ use warren_raft::machine::GroupCx;
 
 use super::StreamMachine;
 use super::requests::append;
-use crate::queue::protocol::QueueEvent;
+use crate::queue_rpc::protocol::QueueEvent;
 
 /// Shortest interval between two ticks that the leader asks for.
 const MIN_TICK_MS: u64 = 1_000;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use warren_broker::metadata::decompress;
 use warren_broker::policy;
-use warren_broker::queue::protocol::Body;
+use warren_broker::queue_rpc::protocol::Body;
 use warren_metastore::machine::{self, Machine};
 use warren_metastore::migration::{self, Migration};
 use warren_metastore::records::{self, QueueKind, Vhost};

@@ -7,7 +7,7 @@ use warren_broker::Broker;
 use warren_broker::field_json::encoded;
 use warren_broker::policy::merged;
 use warren_broker::queue::Head;
-use warren_broker::queue::protocol::QueueStats;
+use warren_broker::queue_rpc::protocol::QueueStats;
 use warren_broker::stats::{Metric, Protocol, Subject};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Hold, QueueKind};

@@ -1,7 +1,7 @@
 //! Decides what is wrong with one queue, and puts it into words.
 
 use warren_broker::ConsumerStatus;
-use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
+use warren_broker::queue_rpc::protocol::{ConsumerStats, QueueStats};
 use warren_broker::session::client_tag;
 
 use super::{Problem, Thresholds};

@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
 use warren_broker::operations::Context;
-use warren_broker::queue::protocol::Body;
+use warren_broker::queue_rpc::protocol::Body;
 use warren_broker::{Broker, Session, Settlement};
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use warren_broker::clock::to_wall;
-use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
+use warren_broker::queue_rpc::protocol::{ConsumerStats, QueueStats};
 use warren_broker::session::client_tag;
 use warren_broker::{Broker, ConsumerStatus};
 use warren_metastore::records::QueueKind;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use warren_broker::Broker;
 use warren_broker::operations::Context;
-use warren_broker::queue::protocol::{Body, QueueStats};
+use warren_broker::queue_rpc::protocol::{Body, QueueStats};
 use warren_proto::ids::GroupId;
 use warren_proto::message::Message;
 use warren_proto::message::directives::Directives;

@@ -7,7 +7,7 @@ use serde::Serialize;
 use warren_broker::Broker;
 use warren_broker::metadata::WriteError;
 use warren_broker::mirroring::{ConvertError, Difference};
-use warren_broker::queue::protocol::ConsumerStatus;
+use warren_broker::queue_rpc::protocol::ConsumerStatus;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::NodeId;

@@ -19,7 +19,7 @@ use warren_broker::definitions::queue_arguments::former_sets;
 use warren_broker::field_json::encoded;
 use warren_broker::operations::admin::AdminError;
 use warren_broker::policy::merged;
-use warren_broker::queue::protocol::QueueStats;
+use warren_broker::queue_rpc::protocol::QueueStats;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::NodeId;
 use warren_raft::log_store::MemberRole;

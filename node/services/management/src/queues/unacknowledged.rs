@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use warren_broker::operations::Context;
-use warren_broker::queue::protocol::{Body, ConsumerStats, QueueStats};
+use warren_broker::queue_rpc::protocol::{Body, ConsumerStats, QueueStats};
 use warren_broker::symptoms::describe;
 use warren_broker::{Broker, clock};
 use warren_metastore::projections::QueueTarget;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use warren_broker::Broker;
 use warren_broker::clock::now_ms;
-use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
+use warren_broker::queue_rpc::protocol::{ConsumerStats, QueueStats};
 use warren_proto::ids::GroupId;
 use warren_queues::Arrival;
 

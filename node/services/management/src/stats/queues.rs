@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use warren_broker::Broker;
 use warren_broker::field_json::encoded;
 use warren_broker::policy::merged;
-use warren_broker::queue::protocol::{ConsumerStats, QueueStats};
+use warren_broker::queue_rpc::protocol::{ConsumerStats, QueueStats};
 use warren_broker::stats::{INTERVAL_S, Metric, RatesMode, Subject};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;

@@ -15,7 +15,7 @@ use warren_broker::BrokerError;
 use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::intake::SMALL_READ;
 use warren_broker::policy::settings::Setting;
-use warren_broker::queue::protocol::ToSession;
+use warren_broker::queue_rpc::protocol::ToSession;
 use warren_connection::log_client;
 use warren_proto::amqp091::{
     ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, Method, ProtocolError, QueueDeclare, TxCommit,
@@ -360,7 +360,7 @@ fn hint(error: &ProtocolError) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use warren_broker::queue::protocol::{Body, Delivery, QueueEvent};
+    use warren_broker::queue_rpc::protocol::{Body, Delivery, QueueEvent};
     use warren_proto::amqp091::FrameKind;
     use warren_proto::ids::{Reference, SessionRef};
 

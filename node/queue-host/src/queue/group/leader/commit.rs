@@ -9,7 +9,7 @@ use super::Leader;
 use super::pending::{Awaited, Awaits};
 use crate::queue::group::replica::Replica;
 use crate::queue::group::requests::{command, not_leader};
-use crate::queue::protocol::{CommitRequest, QueueEvent, QueueReply, QueueRequest, SettledDeliveries};
+use crate::queue_rpc::protocol::{CommitRequest, QueueEvent, QueueReply, QueueRequest, SettledDeliveries};
 
 impl Leader {
     /// Appends a commit with all its results to one batch.

@@ -7,7 +7,7 @@ use warren_raft::machine::GroupCx;
 use super::Leader;
 use crate::dead_letter::Treatment;
 use crate::queue::group::replica::Replica;
-use crate::queue::protocol::QueueEvent;
+use crate::queue_rpc::protocol::QueueEvent;
 
 impl Leader {
     pub fn perform(&mut self, replica: &mut Replica, effect: Effect, cx: &GroupCx<'_>) {

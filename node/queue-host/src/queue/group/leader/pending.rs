@@ -9,8 +9,8 @@ use warren_raft::machine::{GroupCx, Refusal};
 
 use crate::queue::group::replica::Replica;
 use crate::queue::group::requests::{not_leader, refusal};
-use crate::queue::protocol::{EnqueueOutcome, QueueEvent};
 use crate::queue_rpc::pacing::{AckWaits, Acks};
+use crate::queue_rpc::protocol::{EnqueueOutcome, QueueEvent};
 
 /// A command whose reply somebody waits for.
 #[derive(Debug, Clone, Copy)]

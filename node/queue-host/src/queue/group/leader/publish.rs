@@ -16,8 +16,8 @@ use warren_raft::runtime::clock::{cluster_offset_ms, local_ms, max_lag_ms};
 
 use super::Leader;
 use crate::queue::group::replica::Replica;
-use crate::queue::protocol::QueuedMessage;
 use crate::queue::put::{Mark, is_put};
+use crate::queue_rpc::protocol::QueuedMessage;
 
 impl Leader {
     /// Appends a publish with the command that its prefix, its headers and the machine version call for.

@@ -10,8 +10,8 @@ use warren_raft::machine::{Applied, GroupCx};
 use super::pending::{Awaited, AwaitedEntry, Awaits};
 use crate::queue::group::delivery::Bodies;
 use crate::queue::group::replica::Replica;
-use crate::queue::protocol::{EnqueueOutcome, QueueEvent, QueueReply};
 use crate::queue_rpc::pacing::{AckWaits, Acks};
+use crate::queue_rpc::protocol::{EnqueueOutcome, QueueEvent, QueueReply};
 
 /// The replies for one entry. A command is answered at once, and publishes are confirmed together at the end.
 pub(in crate::queue::group) struct Replies<'a> {

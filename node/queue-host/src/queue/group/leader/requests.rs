@@ -12,7 +12,7 @@ use super::{Leader, sessions};
 use crate::queue::group::GroupRequest;
 use crate::queue::group::replica::Replica;
 use crate::queue::group::requests::{append, command, not_leader};
-use crate::queue::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest};
+use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest};
 
 impl Leader {
     /// Appends the commands for a request, or answers it at once.

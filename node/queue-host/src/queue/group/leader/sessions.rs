@@ -11,7 +11,7 @@ use warren_raft::machine::GroupCx;
 
 use crate::queue::group::replica::Replica;
 use crate::queue::group::requests::append;
-use crate::queue::protocol::QueueEvent;
+use crate::queue_rpc::protocol::QueueEvent;
 
 /// Interval at which the sessions of other nodes are pinged. The news of a session's end can be lost with a connection.
 const PING_MS: u64 = 60_000;
