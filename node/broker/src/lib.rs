@@ -60,8 +60,9 @@ pub use warren_cluster::tasks::Tasks;
 pub use warren_cluster::{
     alarms, clock, events, feature_flags, field_json, identity, legacy_store, membership, metadata, policy,
 };
+pub use warren_error as error;
+pub use warren_error::BrokerError;
 pub use warren_queue_host::capabilities::Capabilities;
-pub use warren_queue_host::error::BrokerError;
 pub use warren_queue_host::queue_rpc::protocol::{Attributes, ConsumerStatus, QueuedMessage, Settlement};
 pub use warren_queue_host::queue_rpc::restarts::HomeStatus;
 pub use warren_queue_host::queue_rpc::router::QueueRouter;
@@ -69,8 +70,8 @@ pub use warren_queue_host::route::Route;
 pub use warren_queue_host::session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
 pub use warren_queue_host::session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
 pub use warren_queue_host::{
-    budget, dead_letter, direct_reply, error, intake, key_budget, outbox, queue, queue_rpc, reservations, session,
-    stats, stream, symptoms,
+    budget, dead_letter, direct_reply, intake, key_budget, outbox, queue, queue_rpc, reservations, session, stats,
+    stream, symptoms,
 };
 pub use warren_queues::quorum::{Config as QuorumConfig, OLDEST_SERVED, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
 pub use warren_raft::{defect, failpoint, meter};

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_cluster::metadata::Metadata;
 use warren_cluster::peer_calls::{Method, PeerCalls};
+use warren_error::{BrokerError, Restriction};
 use warren_proto::ids::NodeId;
-use warren_queue_host::error::{BrokerError, Restriction};
 use warren_raft::transport::Transport;
 
 use self::claims::{Claims, RELEASE_TIMEOUT};

@@ -13,10 +13,10 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use warren_env::time::wall_ms;
+use warren_error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use warren_metastore::projections::{HeaderLookup, StampedHeaders};
 use warren_metastore::records::ExchangeKind;
 use warren_proto::message::Stamps;
-use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use warren_queue_host::route::{Route, Traced};
 
 use crate::access::{IMPERSONATOR, Inquiries, Permission, Principal, Resource, resource_refused, topic_refused};

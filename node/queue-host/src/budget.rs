@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use warren_cluster::alarms::Exhaustion;
+use warren_error::{BrokerError, Precondition, Restriction};
 use warren_raft::meter::Meter;
 use warren_raft::transport::BASE_WINDOW;
 
-use crate::error::{BrokerError, Precondition, Restriction};
 use crate::intake::Intake;
 use crate::key_budget::KeyBudget;
 use crate::reservations::Reservations;

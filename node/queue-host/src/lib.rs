@@ -19,7 +19,6 @@ pub mod budget;
 pub mod capabilities;
 pub mod dead_letter;
 pub mod direct_reply;
-pub mod error;
 pub mod intake;
 pub mod key_budget;
 pub mod outbox;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use warren_auth::{Authority, Chain, Client, Question};
 use warren_cluster::events::EventKind;
+use warren_error::{BrokerError, Refusal, Restriction};
 use warren_net::{Certificate, LoginFrom};
 use warren_proto::table::FieldTable;
-use warren_queue_host::error::{BrokerError, Refusal, Restriction};
 use warren_queue_host::stats::Protocol;
 
 use super::{Principal, vhost_refused};

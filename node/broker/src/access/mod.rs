@@ -19,6 +19,7 @@ use std::sync::Arc;
 pub use warren_auth::{Client, PasswordHash, Resource, handshake_until, unless_departed};
 
 use warren_auth::{Decision, Passwords, Question, permission_name};
+use warren_error::{BrokerError, Refusal, Restriction};
 pub use warren_metastore::projections::Access as Permission;
 use warren_metastore::records::{ExchangeKind, User};
 
@@ -29,7 +30,6 @@ pub use lag::BackendLag;
 pub use principal::Principal;
 pub use subscriptions::{NoAnswer, SUBSCRIPTION_ARGUMENT, is_stomp_subscription};
 use warren_cluster::metadata::Metadata;
-use warren_queue_host::error::{BrokerError, Refusal, Restriction};
 use warren_queue_host::stats::Stats;
 pub use watch::{Revoked, Watch};
 

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use warren_auth::Decision;
+use warren_error::BrokerError;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{ExchangeKind, MqttShare, Queue};
 use warren_proto::table::TableRef;
-use warren_queue_host::error::BrokerError;
 
 use super::{Access, Permission, Principal, Resource, resource_refused, topic_refused};
 

@@ -1,6 +1,6 @@
 //! Which logins work only from the node's own machine.
 
-use warren_queue_host::error::LoopbackRule;
+use warren_error::LoopbackRule;
 
 use super::DEFAULT_PASSWORD;
 

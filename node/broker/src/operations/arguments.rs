@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use warren_cluster::metadata::now_ms;
 use warren_cluster::policy::settings::{Argument, Refusal, SETTINGS, Setting, Support, Values};
 use warren_cluster::policy::{INITIAL_OFFSET_ARGUMENT, has_message_groups, locator, parse_offset};
+use warren_error::{BrokerError, Precondition};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};
-use warren_queue_host::error::{BrokerError, Precondition};
 
 /// Interval between warnings about repeated declares: frameworks declare a queue with each publish.
 const REDECLARE_WARNING_INTERVAL_MS: u64 = 60_000;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use warren_cluster::events::{Attributed, Importance};
 use warren_cluster::metadata::{Metadata, WriteError};
+use warren_error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_selector, binding_weight, hash_words};
 use warren_metastore::records::{Balancing, Binding, DestinationKind, Exchange, ExchangeKind};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::table::{FieldTable, TableRef};
 use warren_queue_host::capabilities::Capabilities;
-use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 
 use super::arguments::show;
 use super::exchange::bare;

@@ -2,12 +2,12 @@
 
 use warren_cluster::events::{Attributed, RequestDetails};
 use warren_cluster::metadata::WriteError;
+use warren_error::{BrokerError, Precondition, Refusal, no_exchange};
 use warren_metastore::projections::HashOn;
 use warren_metastore::records::CreateOrGet;
 use warren_metastore::records::{Balancing, DeleteExchange, Exchange, ExchangeKind, Hold, Record};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::table::{FieldTable, FieldValue, TableRef};
-use warren_queue_host::error::{BrokerError, Precondition, Refusal, no_exchange};
 use warren_queue_host::recent_history::LENGTH_ARGUMENT;
 
 use super::arguments::show;

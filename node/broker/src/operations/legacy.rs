@@ -10,7 +10,7 @@ use warren_cluster::membership::LocalMember;
 use warren_cluster::metadata::Metadata;
 use warren_cluster::peer_calls::PeerCalls;
 use warren_cluster::tasks::Tasks;
-use warren_queue_host::error::{BrokerError, Failure, Precondition, Unavailable};
+use warren_error::{BrokerError, Failure, Precondition, Unavailable};
 use warren_queue_host::session::registry::Sessions;
 use warren_raft::log_store::StoreError;
 use warren_raft::transport::Transport;

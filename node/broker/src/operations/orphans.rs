@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use warren_cluster::events::{Attributed, RequestDetails};
+use warren_error::BrokerError;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Binding, DestinationKind, Queue, Stored};
 use warren_proto::ids::GroupId;
-use warren_queue_host::error::BrokerError;
 
 use super::seal::Seals;
 use crate::operations::Topology;

@@ -10,6 +10,7 @@ use serde_json::json;
 use warren_cluster::events::{Attributed, Importance, RequestDetails, Requester};
 use warren_cluster::metadata::batch::{FEW, Item, write_all};
 use warren_cluster::metadata::{WriteError, in_line_of};
+use warren_error::{BrokerError, Failure, Lock, Missing, Precondition, Refusal, Unavailable, Unsupported, no_queue};
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{CreateOrGet, Queue, QueueKind, Record, SessionOwner, Stored};
@@ -17,9 +18,6 @@ use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::ids::NodeId;
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queue_host::capabilities::Capabilities;
-use warren_queue_host::error::{
-    BrokerError, Failure, Lock, Missing, Precondition, Refusal, Unavailable, Unsupported, no_queue,
-};
 use warren_queue_host::queue_rpc::protocol::QueueStats;
 use warren_queue_host::stats::{Metric, Subject};
 

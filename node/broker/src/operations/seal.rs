@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use warren_cluster::metadata::WriteError;
+use warren_error::{BrokerError, Unavailable};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Queue, QueueKind, Stored};
 use warren_metastore::tree::MetaError;
 use warren_proto::ids::{GroupId, NodeId, Reference};
-use warren_queue_host::error::{BrokerError, Unavailable};
 use warren_queue_host::queue_rpc::protocol::QueueStats;
 use warren_raft::defect::Defect;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use warren_error::{BrokerError, Restriction};
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::table::FieldTable;
-use warren_queue_host::error::{BrokerError, Restriction};
 use warren_queue_host::queue::hosts::QueueHosts;
 
 use super::QueueSpec;

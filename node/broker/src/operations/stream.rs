@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use warren_error::{BrokerError, Failure, Missing, Precondition, no_exchange};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Binding, DestinationKind, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue, TableRef, ValueRef};
-use warren_queue_host::error::{BrokerError, Failure, Missing, Precondition, no_exchange};
 
 use super::{BindingSpec, Context, ExchangeSpec, QueueSpec, clean_name, rules};
 use crate::access::{Permission, Resource};

@@ -2,9 +2,9 @@
 
 use warren_cluster::feature_flags::{Feature, FeatureFlags};
 use warren_cluster::metadata::Metadata;
+use warren_error::{BrokerError, Precondition};
 use warren_metastore::machine::Write;
 use warren_metastore::records::{Binding, QueueKind};
-use warren_queue_host::error::{BrokerError, Precondition};
 
 use super::{QueueSpec, Topology};
 use crate::config::NodeConfig;

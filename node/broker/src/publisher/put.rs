@@ -1,10 +1,10 @@
 //! Puts a message that another broker held into one queue, as it was: no routing, and no check of its `user_id`.
 
+use warren_error::{BrokerError, Refusal, no_queue};
 use warren_metastore::records::Hold;
 use warren_proto::amqp091::MalformedArguments;
 use warren_proto::message::{Format, Message, annotations};
 use warren_proto::table::{FieldTable, FieldValue};
-use warren_queue_host::error::{BrokerError, Refusal, no_queue};
 use warren_queue_host::route::Route;
 
 use super::Publisher;

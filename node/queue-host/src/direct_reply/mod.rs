@@ -18,10 +18,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{BufMut, Bytes, BytesMut};
 use sha2::{Digest, Sha256};
+use warren_error::{BrokerError, Failure};
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
 use self::queue::ReplyQueue;
-use crate::error::{BrokerError, Failure};
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::queue_rpc::registry::Sessions;
 use crate::queue_rpc::router::QueueRouter;

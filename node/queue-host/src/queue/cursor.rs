@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use warren_error::BrokerError;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::MemberUid;
 use warren_queues::Selection;
@@ -19,7 +20,6 @@ use warren_raft::runtime::HostError;
 use super::classic::ClassicSource;
 use super::hosts::QueueHosts;
 use super::machine::GroupMachine;
-use crate::error::BrokerError;
 use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Room, load_bodies};
 use crate::queue_rpc::router::{QUEUE_TIMEOUT, QueueRouter};
 

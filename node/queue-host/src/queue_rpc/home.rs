@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_env::time::Instant;
+use warren_error::{BrokerError, Missing};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{NodeId, SessionRef};
@@ -17,7 +18,6 @@ use warren_proto::ids::{NodeId, SessionRef};
 use super::protocol::{QueueReply, QueueRequest};
 use super::restarts::RESTARTING;
 use super::router::QueueRouter;
-use crate::error::{BrokerError, Missing};
 
 /// How long a request waits for a crashed node.
 const CRASH_WAIT: Duration = Duration::from_secs(60);

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use warren_env::random;
+use warren_error::{BrokerError, Failure, not_for_streams};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 
 use super::router::{QUEUE_TIMEOUT, QueueRouter};
-use crate::error::{BrokerError, Failure, not_for_streams};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats};
 
 /// A queue that does not reply to a probe within this time counts as alive.

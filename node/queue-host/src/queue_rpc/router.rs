@@ -6,13 +6,13 @@ use std::time::Duration;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
 use warren_cluster::peer_calls::PeerCalls;
+use warren_error::{BrokerError, Failure, Unavailable};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{NodeId, SessionRef};
 use warren_raft::disk::DiskHealth;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::PeerStatus;
 
-use crate::error::{BrokerError, Failure, Unavailable};
 use crate::queue_rpc::home::{StoppedPeers, home_is_down};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
 use crate::queue_rpc::queue_transport::QueueTransport;
@@ -240,7 +240,7 @@ impl QueueRouter {
                 QueueReply::NotFound
                     if matches!(request, QueueRequest::Attach { .. } | QueueRequest::Dequeue { .. }) =>
                 {
-                    Err(crate::error::no_queue(&target.vhost, &target.name))
+                    Err(warren_error::no_queue(&target.vhost, &target.name))
                 }
                 reply => Ok((response.leader, reply)),
             },
@@ -327,7 +327,7 @@ impl QueueRouter {
 
         loop {
             if self.metadata.projections().peek().queue_of_group(target.group).is_none() {
-                return Err(crate::error::no_queue(&target.vhost, &target.name));
+                return Err(warren_error::no_queue(&target.vhost, &target.name));
             }
 
             if let Some(leader) = hint.take().or_else(|| self.find_leader(target, &mut member)) {

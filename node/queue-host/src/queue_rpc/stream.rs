@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use warren_error::{BrokerError, Failure, Missing};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::SessionRef;
 use warren_proto::peer::{StreamCursor, StreamReply, StreamSegment};
@@ -11,7 +12,6 @@ use warren_queues::stream::Operation;
 
 use super::protocol::{QueueReply, QueueRequest};
 use super::router::QueueRouter;
-use crate::error::{BrokerError, Failure, Missing};
 use crate::stream::{Reader, Streams};
 
 /// How long a new consumer waits for the leader to report a stream's extent before it asks the replicas.

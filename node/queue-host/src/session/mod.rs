@@ -38,9 +38,9 @@ mod transaction;
 use std::sync::Arc;
 
 use warren_env::time::Instant;
+use warren_error::{BrokerError, Failure};
 use warren_proto::ids::SessionRef;
 
-use crate::error::{BrokerError, Failure};
 use crate::queue_rpc::protocol::QueueReply;
 pub use crate::queue_rpc::registry;
 use crate::queue_rpc::router::QueueRouter;

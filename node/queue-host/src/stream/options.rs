@@ -1,11 +1,10 @@
 //! What a consumer asks of a stream.
 
 use warren_cluster::metadata::now_ms;
+use warren_error::{BrokerError, Precondition};
 use warren_proto::amqp10::filter::Filter;
 use warren_proto::stream::{ChunkFilter, OffsetSpec};
 use warren_proto::table::{FieldTable, FieldValue};
-
-use crate::error::{BrokerError, Precondition};
 
 /// Where a consumer starts, and which messages it wants.
 #[derive(Debug, Clone, Default)]

@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_env::time::wall_ms;
+use warren_error::CommitRefusal;
 use warren_proto::ids::GroupId;
-
-use crate::error::CommitRefusal;
 
 /// The most queues whose refusals are remembered. Beyond that, the queue whose last refusal is oldest is evicted.
 const MAX_QUEUES: usize = 256;

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use warren_cluster::feature_flags::FeatureDenied;
 use warren_cluster::field_json::NotATable;
-use warren_queue_host::error::BrokerError;
+use warren_error::BrokerError;
 
 use super::lines;
 use crate::definitions::queue_arguments::InvalidFormerSets;

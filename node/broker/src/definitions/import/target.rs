@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::Metadata;
+use warren_error::BrokerError;
 use warren_metastore::projections::Policies;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::GroupId;
-use warren_queue_host::error::BrokerError;
 
 use crate::config::NodeConfig;
 use crate::node::Broker;

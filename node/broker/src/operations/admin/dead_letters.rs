@@ -2,8 +2,8 @@
 
 use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
+use warren_error::BrokerError;
 use warren_metastore::records::QueueKind;
-use warren_queue_host::error::BrokerError;
 
 use super::AdminError;
 use crate::access::Permission;

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use warren_auth::Passwords;
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Metadata, WriteError};
+use warren_error::BrokerError;
 use warren_metastore::records;
-use warren_queue_host::error::BrokerError;
 
 use super::Denied;
 use super::rules::Invalid;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use warren_cluster::metadata::Metadata;
+use warren_error::{BrokerError, Precondition};
 use warren_metastore::records::Queue;
-use warren_queue_host::error::{BrokerError, Precondition};
 
 const FENCE_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use std::sync::Arc;
 use tokio::time::Instant;
+use warren_error::{BrokerError, Precondition, no_queue};
 
 use warren_cluster::metadata::in_line_of;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::table::FieldTable;
-use warren_queue_host::error::{BrokerError, Precondition, no_queue};
 use warren_queues::quorum::PriorityMode;
 
 use super::{QueueDeclared, QueueSpec, STATS_TIMEOUT, locked};

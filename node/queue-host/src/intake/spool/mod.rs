@@ -17,11 +17,11 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
+use warren_error::{BrokerError, Failure};
 use warren_raft::failpoint;
 
 use super::LARGE;
 use super::account::{Account, Charge, Kind};
-use crate::error::{BrokerError, Failure};
 pub(super) use disk::DiskAccount;
 pub use disk::SpoolDirectory;
 use disk::SpoolFile;

@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
+use warren_error::{BrokerError, CommitRefusal, Precondition};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
-use crate::error::{BrokerError, CommitRefusal, Precondition};
 use crate::queue_rpc::protocol::{CommitRequest, QueueReply, QueueRequest, QueuedMessage, Settlement};
 use crate::route::Route;
 use crate::session::transaction::BufferedPublish;

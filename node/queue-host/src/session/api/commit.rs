@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::error::{BrokerError, Precondition};
+use warren_error::{BrokerError, Precondition};
+
 use crate::intake::SpoolOwner;
 use crate::session::publish::qos0_publish::is_mailbox;
 use crate::session::transaction::atomic::AtomicCommit;

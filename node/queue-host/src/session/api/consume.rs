@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_cluster::feature_flags::Feature;
+use warren_error::{BrokerError, Precondition, not_for_streams};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::peer::StreamTracked;
 use warren_queues::quorum::Key;
 use warren_queues::stream::Operation;
 
-use crate::error::{BrokerError, Precondition, not_for_streams};
 use crate::queue_rpc::protocol::{Modification, QueueRequest, Settlement};
 use crate::session::barrier::Barrier;
 use crate::session::consume::deliver::Delivered;

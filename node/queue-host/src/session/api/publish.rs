@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use warren_error::BrokerError;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
-use crate::error::BrokerError;
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::route::Route;
 use crate::session::ordered::InDoubt;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_error::{BrokerError, Failure, Lock, no_queue};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, Reference};
 
@@ -10,7 +11,6 @@ use super::Consuming;
 use super::consumer::{ConsumerHandle, SessionConsumer};
 use super::deliver::{Delivered, counted};
 use super::unacked::Unacked;
-use crate::error::{BrokerError, Failure, Lock, no_queue};
 use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Settlement};
 use crate::session::barrier::MAX_REPEATED_ACKS;
 use crate::session::driver::Driver;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_error::{BrokerError, Refusal, Unsupported, no_queue};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
@@ -14,7 +15,6 @@ use super::flow::credit::{Credit, CreditEvent};
 use super::{Consuming, has_single_active_consumer};
 use crate::budget::Budget;
 use crate::capabilities::Capabilities;
-use crate::error::{BrokerError, Refusal, Unsupported, no_queue};
 use crate::queue_rpc::protocol::{QueueReply, QueueRequest, Settlement};
 use crate::session::driver::Driver;
 use crate::session::report::Reporting;
@@ -29,7 +29,7 @@ impl Consuming {
         spec: &ConsumerSpec,
     ) -> Result<(), BrokerError> {
         if spec.exclusive && target.kind == QueueKind::Stream {
-            return Err(crate::error::not_for_streams("exclusive consumers", &target.vhost, &target.name));
+            return Err(warren_error::not_for_streams("exclusive consumers", &target.vhost, &target.name));
         }
 
         let shares_window = Capabilities::of(target.kind).global_qos;

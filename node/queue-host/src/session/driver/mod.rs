@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use warren_env::time::Instant;
+use warren_error::BrokerError;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 
@@ -16,7 +17,6 @@ use self::table::StreamTable;
 use self::turns::SendAdmission;
 use super::ordered::{ClusterView, Events, InDoubt, Limit, OrderedStream};
 use crate::direct_reply::NO_QUEUE;
-use crate::error::BrokerError;
 use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, QueueItem, QueueReply, QueueRequest, ToQueue, ToSession};
 use crate::queue_rpc::registry::{EventReceiver, EventSender, SessionEvent, Sessions};
 use crate::queue_rpc::restarts::PublishPermit;

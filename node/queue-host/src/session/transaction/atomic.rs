@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use warren_cluster::metadata::Metadata;
 use warren_cluster::policy::QuorumSettings;
+use warren_error::CommitRefusal;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::GroupId;
@@ -14,7 +15,6 @@ use warren_queues::quorum::Config;
 use warren_raft::meter::{Charge, Meter};
 
 use super::BufferedPublish;
-use crate::error::CommitRefusal;
 use crate::queue::put::is_put;
 use crate::queue_rpc::protocol::{CommitResult, QueueReply};
 

@@ -9,13 +9,13 @@ mod publishes;
 
 use std::sync::Arc;
 
+use warren_error::{BrokerError, Precondition};
 use warren_proto::ids::GroupId;
 
 use super::Checkpoint;
 use super::consume::unacked::Unacked;
 use super::driver::table::StreamTable;
 use super::ordered::OrderedStream;
-use crate::error::{BrokerError, Precondition};
 use crate::intake::{Spool, SpoolOwner};
 use crate::queue_rpc::protocol::{QueuedMessage, Settlement};
 use crate::route::Route;

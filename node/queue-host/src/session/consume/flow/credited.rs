@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_env::time::Instant;
+use warren_error::Unavailable;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
@@ -11,7 +12,6 @@ use warren_queues::MsgIds;
 
 use super::credit::{Credit, CreditEvent, CreditGrant};
 use super::stall::{StallTimer, UNREACHED_TIMEOUT_MS};
-use crate::error::Unavailable;
 use crate::queue_rpc::protocol::{Modification, QueueReply, QueueRequest, Settlement};
 use crate::queue_rpc::router::QUEUE_TIMEOUT;
 use crate::session::consume::consumer::{ConsumerSpec, SessionConsumer};
