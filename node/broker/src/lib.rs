@@ -62,6 +62,7 @@ pub use warren_cluster::{
 };
 pub use warren_error as error;
 pub use warren_error::BrokerError;
+pub use warren_memory::{budget, intake, key_budget, reservations};
 pub use warren_queue_host::capabilities::Capabilities;
 pub use warren_queue_host::queue_rpc::protocol::{Attributes, ConsumerStatus, QueuedMessage, Settlement};
 pub use warren_queue_host::queue_rpc::restarts::HomeStatus;
@@ -69,9 +70,6 @@ pub use warren_queue_host::queue_rpc::router::QueueRouter;
 pub use warren_queue_host::route::Route;
 pub use warren_queue_host::session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
 pub use warren_queue_host::session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
-pub use warren_queue_host::{
-    budget, dead_letter, direct_reply, intake, key_budget, outbox, queue, queue_rpc, reservations, session, stats,
-    stream, symptoms,
-};
+pub use warren_queue_host::{dead_letter, direct_reply, outbox, queue, queue_rpc, session, stats, stream, symptoms};
 pub use warren_queues::quorum::{Config as QuorumConfig, OLDEST_SERVED, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
 pub use warren_raft::{defect, failpoint, meter};

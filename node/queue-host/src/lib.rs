@@ -7,25 +7,19 @@
 //!
 //! [`queue`] *hosts* the queues that run here: it drives the state machines of `warren-queues` from a Raft log or from
 //! the classic store, and carries out their effects. [`stream`] holds the data of streams, which is read without going
-//! through the Raft log. [`budget`], [`intake`], [`key_budget`] and [`reservations`] bound the bytes that all of this
-//! holds.
+//! through the Raft log. The accounts of `warren-memory` bound the bytes that all of this holds.
 //!
 //! Nothing here knows of users, permissions or protocols.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
-mod admission;
-pub mod budget;
 pub mod capabilities;
 pub mod dead_letter;
 pub mod direct_reply;
-pub mod intake;
-pub mod key_budget;
 pub mod outbox;
 pub mod queue;
 pub mod queue_rpc;
 pub mod recent_history;
-pub mod reservations;
 pub mod route;
 pub mod session;
 pub mod standby;

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use warren_env::time::Instant;
+use warren_memory::reservations::Reservation;
 use warren_metastore::records::{Conversion, Handover, Member, Queue, Stored};
 use warren_proto::ids::{GroupId, Incarnation, MemberUid};
 use warren_queue_host::queue::group::HandoverStep;
-use warren_queue_host::reservations::Reservation;
 use warren_queues::quorum::OLDEST_SERVED;
 
 use super::copy::{Copier, blocking, sync_store};

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use warren_memory::reservations::Reservation;
 use warren_metastore::records::{Handover, Queue};
 use warren_proto::ids::GroupId;
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::group::QuorumMachine;
-use warren_queue_host::reservations::Reservation;
 use warren_queues::quorum::Deduplication;
 
 use super::member::SoleMember;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use warren_cluster::abandon::{EXIT_INTERNAL, abandon};
 use warren_cluster::metadata::MetaMachine;
+use warren_memory::budget::{Budget, Part};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::peer;
-use warren_queue_host::budget::{Budget, Part};
 use warren_queue_host::queue::group::GroupContext;
 use warren_queue_host::queue::hosts::QueueHosts;
 use warren_queue_host::queue::machine::GroupMachine;

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
+use warren_memory::intake::{SpoolOwner, SpoolQueue};
 use warren_proto::ids::{Reference, SessionRef};
 use warren_raft::meter::Charge;
 
 use super::NO_QUEUE;
-use crate::intake::{SpoolOwner, SpoolQueue};
 use crate::queue_rpc::protocol::{Body, Delivery, NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::registry::{EventSender, SessionEvent, Sessions};
 
@@ -251,8 +251,8 @@ mod tests {
     use warren_proto::ids::NodeId;
 
     use super::*;
-    use crate::intake::SpoolDirectory;
     use crate::queue_rpc::registry::{EventReceiver, NoLog};
+    use warren_memory::intake::SpoolDirectory;
 
     const REPLY_BYTES: usize = 1 << 20;
 

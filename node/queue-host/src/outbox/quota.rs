@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use warren_memory::budget::Pools;
+use warren_memory::intake::LARGE;
 
-use crate::budget::Pools;
-use crate::intake::LARGE;
 use crate::queue_rpc::protocol::Room;
 
 /// Bytes that a queue with nothing unconfirmed may send although the pool is empty.

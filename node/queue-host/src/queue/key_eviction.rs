@@ -1,4 +1,4 @@
-//! Keeps deduplication keys within the node's [budget](crate::key_budget).
+//! Keeps deduplication keys within the node's [budget](warren_memory::key_budget).
 //!
 //! Replicas must agree on which keys they know, so none evicts by itself. A node over its budget asks the queue's
 //! leader, which evicts through the log.
@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_env::time::Instant;
+use warren_memory::key_budget::Eviction;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::transport::Transport;
 
 use super::group::GroupRequest;
 use super::hosts::QueueHosts;
-use crate::key_budget::Eviction;
 
 /// The peer call that asks a leader to evict keys.
 const EVICT: Method<Request, ()> = Method::new("deduplication/evict", Codec::PROTOBUF, Codec::EMPTY);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
 use tokio::sync::mpsc;
+use warren_memory::budget::{self, Budget};
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 use warren_raft::meter::Charge;
@@ -15,7 +16,6 @@ use super::input_holds::InputHolds;
 use super::pacing::{Pacing, ReadWaits};
 use super::protocol::{QueueEvent, QueueReply, ToSession};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, READ_AHEAD_EVENTS, ReadAhead};
-use crate::budget::{self, Budget};
 use crate::direct_reply::NO_QUEUE;
 
 /// Something that a connection has to hand to one of its sessions, or to all.

@@ -7,16 +7,16 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::oneshot;
+use warren_memory::admission::TenantWindows;
+use warren_memory::budget::{self, Budget};
+use warren_memory::intake::SpoolDirectory;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 
 use super::inbox;
 use super::pacing::Pacing;
-use crate::admission::TenantWindows;
-use crate::budget::{self, Budget};
 use crate::dead_letter::QueueDrops;
 use crate::direct_reply::flow::ReplyFlow;
-use crate::intake::SpoolDirectory;
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 use crate::session::confirms::Cause;
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use warren_memory::budget::{Budget, MIN_BYTES};
+use warren_memory::intake::{SpoolDirectory, SpoolOwner};
 use warren_metastore::machine::{Machine, Meta};
 use warren_metastore::projections::{Projections, QueueTarget};
 use warren_metastore::records::{Queue, QueueKind, Vhost};
@@ -11,8 +13,6 @@ use super::consume::consumer::{ConsumerHandle, SessionConsumer};
 use super::driver::table::StreamTable;
 use super::ordered::{Limit, OrderedStream, PendingPublish};
 use super::publish::reroute::Addressing;
-use crate::budget::{Budget, MIN_BYTES};
-use crate::intake::{SpoolDirectory, SpoolOwner};
 use crate::queue_rpc::protocol::QueuedMessage;
 
 /// The home of every queue.

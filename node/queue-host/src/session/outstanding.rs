@@ -161,7 +161,7 @@ impl<T> Outstanding<T> {
             self.holes -= 1;
         }
         if self.ring.capacity() > KEPT_CAPACITY {
-            crate::budget::shrink(&mut self.ring);
+            warren_memory::budget::shrink(&mut self.ring);
         }
     }
 

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use warren_cluster::clock::now_ms;
 use warren_env::time::Instant;
+use warren_memory::budget::Budget;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::driver::GroupStatus;
 use warren_raft::machine::Role;
@@ -21,7 +22,6 @@ use super::transfer::Offer;
 use super::window::Window;
 use super::wire::{Fetch, Head, RestSession, Status, Update, Updates};
 use super::{Content, Image, SizeIndex, StandbyContext, StandbyError, lead_ms};
-use crate::budget::Budget;
 use crate::queue::hosts::QueueHosts;
 use crate::queue::machine::GroupMachine;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use warren_cluster::policy;
+use warren_memory::key_budget::KeyCharge;
 use warren_metastore::records::{Definition, Hold};
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_proto::table::FieldTable;
@@ -15,7 +16,6 @@ use super::GroupContext;
 use super::checkpoint::Snapshots;
 use super::headers::HeaderBytes;
 use super::mirror::MirrorState;
-use crate::key_budget::KeyCharge;
 use crate::queue::pins::Pins;
 use crate::queue_rpc::evictions::Losses;
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use warren_error::{BrokerError, Precondition};
+use warren_memory::intake::SpoolOwner;
 
-use crate::intake::SpoolOwner;
 use crate::session::publish::qos0_publish::is_mailbox;
 use crate::session::transaction::atomic::AtomicCommit;
 use crate::session::transaction::{BufferedPublish, Phase, Transaction};

@@ -6,12 +6,12 @@ use bincode::config::standard;
 use bincode::{Decode, Encode};
 use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
+use warren_memory::intake::{SpoolOwner, SpoolQueue};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 use warren_raft::meter::{Charge, Meter};
 
 use super::{Retention, Run};
-use crate::intake::{SpoolOwner, SpoolQueue};
 use crate::queue_rpc::protocol::{Attributes, QueuedMessage};
 use crate::session::publish::reroute::Addressing;
 

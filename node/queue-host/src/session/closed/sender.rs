@@ -6,11 +6,11 @@ use std::time::Duration;
 use rustc_hash::FxHashSet;
 use tokio::sync::mpsc;
 use warren_env::time::Instant;
+use warren_memory::intake::{SpoolDirectory, SpoolOwner};
 use warren_proto::ids::GroupId;
 
 use super::backlog::{Backlog, StoredPublish, Unreadable};
 use super::{Arrival, Destination};
-use crate::intake::{SpoolDirectory, SpoolOwner};
 use crate::queue_rpc::registry::{EventReceiver, Sessions};
 use crate::queue_rpc::router::QueueRouter;
 use crate::session::Session;

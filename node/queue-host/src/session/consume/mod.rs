@@ -16,6 +16,7 @@ pub mod unacked;
 
 use std::time::Duration;
 
+use warren_memory::budget::Budget;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::{TableRef, ValueRef};
@@ -29,7 +30,6 @@ use super::driver::Driver;
 use super::driver::table::StreamTable;
 use super::ordered::OrderedStream;
 use super::report::Reporting;
-use crate::budget::Budget;
 use crate::queue_rpc::protocol::QueueReply;
 
 /// The part of a session that follows each delivery to its settlement.

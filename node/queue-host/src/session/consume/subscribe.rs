@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_error::{BrokerError, Refusal, Unsupported, no_queue};
+use warren_memory::budget::Budget;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId, Reference};
@@ -13,7 +14,6 @@ use super::consumer::{ConsumerHandle, ConsumerSpec, SessionConsumer};
 use super::deliver::Output;
 use super::flow::credit::{Credit, CreditEvent};
 use super::{Consuming, has_single_active_consumer};
-use crate::budget::Budget;
 use crate::capabilities::Capabilities;
 use crate::queue_rpc::protocol::{QueueReply, QueueRequest, Settlement};
 use crate::session::driver::Driver;

@@ -7,11 +7,11 @@
 use std::collections::VecDeque;
 
 use rustc_hash::FxHashMap;
+use warren_memory::budget::Budget;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::meter::Charge;
 
-use crate::budget::Budget;
 use crate::session::ordered::OrderedStream;
 
 /// The idle streams that a tick visits on average. A session with no more streams than this visits all at each tick.

@@ -1,4 +1,4 @@
-//! A session's turns at the [window](crate::admission) of its virtual host.
+//! A session's turns at the [window](warren_memory::admission) of its virtual host.
 //!
 //! A *turn* is the window's permission to send publishes. It lasts until the requests are handed to the transport, so
 //! that a fan-out still shares its bodies. Only publishes need one. A settlement waits only if it is behind a publish
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use warren_env::time::Instant;
+use warren_memory::admission::{TenantWindow, Waiter};
+use warren_memory::intake::UnsentCharge;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::SessionRef;
 use warren_raft::failpoint;
 
 use super::table::Load;
-use crate::admission::{TenantWindow, Waiter};
-use crate::intake::UnsentCharge;
 use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 

@@ -8,12 +8,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use warren_memory::budget::shrink;
+use warren_memory::intake::{LARGE, MessageCharge};
 use warren_proto::batch::FULL_COMMANDS;
 use warren_proto::ids::SessionRef;
 
 use super::commands::{Commands, PendingCommand};
-use crate::budget::shrink;
-use crate::intake::{LARGE, MessageCharge};
 use crate::queue_rpc::protocol::{QueueItem, QueueRequest, QueuedMessage};
 use crate::session::publish::reroute::Addressing;
 

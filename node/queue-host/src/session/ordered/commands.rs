@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
+use warren_memory::budget::shrink;
 use warren_proto::ids::Reference;
 use warren_queues::MsgIds;
 use warren_queues::stream::Operation;
 
-use crate::budget::shrink;
 use crate::queue_rpc::protocol::{QueueRequest, Settlement};
 
 /// A command to which its queue has not replied.

@@ -10,13 +10,13 @@ mod publishes;
 use std::sync::Arc;
 
 use warren_error::{BrokerError, Precondition};
+use warren_memory::intake::{Spool, SpoolOwner};
 use warren_proto::ids::GroupId;
 
 use super::Checkpoint;
 use super::consume::unacked::Unacked;
 use super::driver::table::StreamTable;
 use super::ordered::OrderedStream;
-use crate::intake::{Spool, SpoolOwner};
 use crate::queue_rpc::protocol::{QueuedMessage, Settlement};
 use crate::route::Route;
 pub(super) use publishes::BufferedPublish;

@@ -10,12 +10,12 @@ use bincode::{Decode, Encode};
 use indexmap::{IndexMap, IndexSet};
 use rustc_hash::FxBuildHasher;
 use warren_error::{BrokerError, Failure};
+use warren_memory::intake::{Spool, SpoolOwner};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Exchange, Stored};
 use warren_proto::ids::Reference;
 
 use crate::direct_reply::ReplyAddress;
-use crate::intake::{Spool, SpoolOwner};
 use crate::queue_rpc::protocol::{Attributes, QueuedMessage};
 use crate::recent_history::Passed;
 use crate::route::{Route, Traced};

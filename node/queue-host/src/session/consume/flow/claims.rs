@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
+use warren_memory::budget::shrink;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::Key;
 
-use crate::budget::shrink;
 use crate::queue_rpc::protocol::{QueueReply, QueueRequest};
 use crate::session::consume::Consuming;
 use crate::session::consume::deliver::Output;

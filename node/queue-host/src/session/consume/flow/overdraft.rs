@@ -4,9 +4,9 @@
 //! budget for unacknowledged deliveries is spent, the session sends neither reports nor credit for consumers that hold
 //! many deliveries, until they settle some.
 
+use warren_memory::budget::Budget;
 use warren_raft::meter::Charge;
 
-use crate::budget::Budget;
 use crate::queue_rpc::protocol::QueueRequest;
 use crate::session::consume::Consuming;
 use crate::session::driver::Driver;

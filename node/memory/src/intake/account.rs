@@ -195,7 +195,7 @@ impl Drop for Charge {
 
 /// A complete message's part of the [`Intake`].
 #[derive(Debug)]
-pub(crate) struct MessageCharge {
+pub struct MessageCharge {
     bytes: usize,
     charge: Mutex<Charge>,
 }
@@ -218,9 +218,10 @@ impl MessageCharge {
 
 /// The publishes of one session that wait for admission.
 #[derive(Debug)]
-pub(crate) struct UnsentCharge(Charge);
+pub struct UnsentCharge(Charge);
 
 impl UnsentCharge {
+    /// A charge of no bytes.
     pub fn new(account: &Arc<Account>) -> Self {
         UnsentCharge(Charge::new(account, Kind::Unsent, 0))
     }

@@ -25,7 +25,7 @@ use super::account::{Account, Charge, Kind};
 pub(super) use disk::DiskAccount;
 pub use disk::SpoolDirectory;
 use disk::SpoolFile;
-pub(crate) use queue::SpoolQueue;
+pub use queue::SpoolQueue;
 
 /// Records are packed into blocks of up to this size, and read back block by block. A larger record has a block of its
 /// own.
@@ -54,7 +54,7 @@ pub struct SpoolOwner {
 impl SpoolOwner {
     /// The [margin](Self::disk_margin) of a spool that waits for an absent node or a slow client, which must not set the
     /// disk alarm. Even a quiet node's pending writes and disk reserve vary by tens of megabytes.
-    pub(crate) const BACKLOG_MARGIN: u64 = 64 << 20;
+    pub const BACKLOG_MARGIN: u64 = 64 << 20;
 }
 
 /// A queue of records of `N` byte strings each. All are pushed before the first is popped.

@@ -31,9 +31,9 @@ use parking_lot::Mutex;
 
 pub use account::Account;
 use account::{Kind, Usage};
-pub(crate) use account::{MessageCharge, UnsentCharge};
+pub use account::{MessageCharge, UnsentCharge};
 pub use inflow::{Held, Inflow, Stalled};
-pub(crate) use spool::SpoolQueue;
+pub use spool::SpoolQueue;
 pub use spool::{Spool, SpoolDirectory, SpoolOwner};
 use turns::IntakeScheduler;
 
@@ -83,7 +83,7 @@ impl Intake {
     }
 
     /// How many virtual hosts have clients on this node.
-    pub(crate) fn tenants(&self) -> usize {
+    pub fn tenants(&self) -> usize {
         self.tenants.load(Relaxed)
     }
 
@@ -115,7 +115,7 @@ impl Intake {
 
     /// Counts a complete message, if it is large, until all of its queues have dropped the charge.
     #[inline]
-    pub(crate) fn charge(self: &Arc<Self>, vhost: &str, bytes: usize) -> Option<Arc<MessageCharge>> {
+    pub fn charge(self: &Arc<Self>, vhost: &str, bytes: usize) -> Option<Arc<MessageCharge>> {
         (bytes > LARGE).then(|| Arc::new(MessageCharge::new(&self.account(vhost), bytes)))
     }
 }

@@ -5,7 +5,7 @@
 //! node, which keeps only as much in flight as the cluster finishes in a few milliseconds. Its sessions take turns at
 //! that window, and the connection of a waiting session stops reading.
 //!
-//! Windows share no state, neither between virtual hosts nor between nodes. [`window`] says why they are fair anyway.
+//! Windows share no state, neither between virtual hosts nor between nodes. The module `window` says why they are fair anyway.
 
 mod window;
 
@@ -14,13 +14,14 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-pub(crate) use window::{TenantWindow, Waiter};
+pub use window::{TenantWindow, Waiter};
 
 /// The windows of one node, by virtual host. A window lasts as long as a session that has used it.
 #[derive(Default)]
-pub(crate) struct TenantWindows(Mutex<FxHashMap<Arc<str>, Weak<Mutex<TenantWindow>>>>);
+pub struct TenantWindows(Mutex<FxHashMap<Arc<str>, Weak<Mutex<TenantWindow>>>>);
 
 impl TenantWindows {
+    /// The window of a virtual host, which is created if no session holds one.
     pub fn of(&self, vhost: &Arc<str>) -> Arc<Mutex<TenantWindow>> {
         let mut windows = self.0.lock();
         if let Some(window) = windows.get(vhost).and_then(Weak::upgrade) {

@@ -59,7 +59,8 @@ impl Recent {
 
 /// A session that waits for its turn: the window's permission to send publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Waiter {
+pub struct Waiter {
+    /// The session to wake when its turn comes.
     pub session: SessionRef,
     /// One of the queues that it has publishes for.
     pub queue: GroupId,
@@ -101,7 +102,7 @@ impl Flow {
 
 /// The window of one virtual host on this node. It does no I/O and reads no clock.
 #[derive(Debug)]
-pub(crate) struct TenantWindow {
+pub struct TenantWindow {
     interval: u64,
     interval_start: Instant,
     /// Multiplies all times and sizes where peers are far away.
@@ -117,6 +118,7 @@ pub(crate) struct TenantWindow {
 }
 
 impl TenantWindow {
+    /// A window with nothing in flight, whose first interval begins at `now`.
     pub fn new(now: Instant) -> Self {
         TenantWindow {
             interval: 0,
@@ -196,6 +198,7 @@ impl TenantWindow {
         Some(waiter)
     }
 
+    /// Whether the session was granted a turn that it has not ended.
     pub fn has_turn(&self, session: SessionRef) -> bool {
         self.flows.get(&session).is_some_and(|flow| flow.turn == TurnState::Granted)
     }

@@ -9,24 +9,28 @@ use super::{Spool, SpoolOwner};
 /// A FIFO queue of records. A [`Spool`] accepts no further record once one has been popped, so two spools take turns.
 ///
 /// Invariant: all records in `draining` are older than those in `filling`.
-pub(crate) struct SpoolQueue<const N: usize> {
+pub struct SpoolQueue<const N: usize> {
     draining: Spool<N>,
     filling: Spool<N>,
 }
 
 impl<const N: usize> SpoolQueue<N> {
+    /// An empty queue, whose records count against the account of `owner`.
     pub fn new(owner: Arc<SpoolOwner>) -> Self {
         SpoolQueue { draining: Spool::new(Arc::clone(&owner)), filling: Spool::new(owner) }
     }
 
+    /// The number of records, in memory and on disk.
     pub fn len(&self) -> usize {
         self.draining.len() + self.filling.len()
     }
 
+    /// Whether all records have been popped.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
+    /// See [`Spool::push`].
     pub fn push(&mut self, record: [&[u8]; N]) {
         self.filling.push(record);
     }

@@ -44,7 +44,7 @@ const KEPT_CAPACITY: usize = 32;
 /// Gives back the memory of a buffer that has become mostly empty. The cost is constant per entry, like that of
 /// growing.
 #[inline]
-pub(crate) fn shrink<T>(buffer: &mut VecDeque<T>) {
+pub fn shrink<T>(buffer: &mut VecDeque<T>) {
     if buffer.capacity() > KEPT_CAPACITY.max(4 * buffer.len()) {
         buffer.shrink_to(2 * buffer.len());
     }
@@ -121,10 +121,12 @@ impl Part {
 /// The node's memory for small and for large dead letters. A permit is a byte; clones share them.
 #[derive(Debug, Clone)]
 pub struct Pools {
-    pub(crate) small: Arc<Semaphore>,
-    pub(crate) large: Arc<Semaphore>,
+    /// The pool for small dead letters.
+    pub small: Arc<Semaphore>,
+    /// The pool for large dead letters, which therefore never hold up small ones.
+    pub large: Arc<Semaphore>,
     /// The size of either pool.
-    pub(crate) each: usize,
+    pub each: usize,
 }
 
 impl Pools {
