@@ -19,7 +19,6 @@ pub mod direct_reply;
 pub mod outbox;
 pub mod queue;
 pub mod queue_rpc;
-pub mod recent_history;
 pub mod route;
 pub mod session;
 pub mod standby;

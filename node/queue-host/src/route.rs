@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use warren_metastore::projections::Routed;
 use warren_proto::message::{Message, Stamps};
+use warren_recent_history::Passed;
 
 use crate::direct_reply::ReplyAddress;
 use crate::queue_rpc::protocol::QueuedMessage;
-use crate::recent_history::Passed;
 
 /// The destinations of an authorised publish.
 #[derive(Debug, Clone, Default)]

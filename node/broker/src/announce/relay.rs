@@ -9,7 +9,6 @@ use warren_proto::message::Message;
 use warren_queue_host::queue_rpc::protocol::{Attributes, QueuedMessage};
 use warren_queue_host::queue_rpc::registry::{SessionEvent, Sessions};
 use warren_queue_host::queue_rpc::router::QueueRouter;
-use warren_queue_host::recent_history;
 use warren_queue_host::session::Session;
 
 const BATCH: usize = 128;
@@ -69,7 +68,8 @@ fn publish(router: &QueueRouter, session: &mut Session, vhost: &str, message: &M
 
     let view = router.metadata().projections().peek();
     let keys = [message.routing_key()];
-    let (mut queues, passed) = recent_history::route(&view, router.me(), (vhost, message.exchange()), &keys, message);
+    let (mut queues, passed) =
+        warren_recent_history::route(&view, router.me(), (vhost, message.exchange()), &keys, message);
     router.history.record(&passed, message.head(), message.body());
 
     // A queue that still has no room misses the message.

@@ -8,7 +8,7 @@ use warren_metastore::records::CreateOrGet;
 use warren_metastore::records::{Balancing, DeleteExchange, Exchange, ExchangeKind, Hold, Record};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::table::{FieldTable, FieldValue, TableRef};
-use warren_queue_host::recent_history::LENGTH_ARGUMENT;
+use warren_recent_history::LENGTH_ARGUMENT;
 
 use super::arguments::show;
 use super::{Context, clean_name, write_failed};

@@ -7,8 +7,8 @@ use warren_env::time::Instant;
 use warren_metastore::projections::Routed;
 use warren_metastore::records::{Binding, DestinationKind, Exchange, Stored};
 use warren_proto::message::{KeysHeader, Message};
-use warren_queue_host::recent_history::{self, Missed};
 use warren_queue_host::session::registry::Sessions;
+use warren_recent_history::Missed;
 
 use super::Topology;
 use crate::{Attributes, EventReceiver, QueuedMessage, Session, SessionEvent};
@@ -107,7 +107,7 @@ impl Topology {
         }
 
         let (queues, mut passed) =
-            recent_history::route(&view, self.me, (&binding.vhost, &binding.destination), &keys, message);
+            warren_recent_history::route(&view, self.me, (&binding.vhost, &binding.destination), &keys, message);
         passed.exchanges.retain(|exchange| exchange.name != binding.source);
         self.router.history.record(&passed, message.head(), message.body());
         queues

@@ -14,13 +14,13 @@ use warren_queue_host::queue::key_eviction;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::{ClientSettings, QueueRouter};
-use warren_queue_host::recent_history::RecentHistory;
 use warren_queue_host::standby::StandbyContext;
 use warren_queue_host::stats::Stats;
 use warren_queue_host::stream::Streams;
 use warren_queues::quorum::{LATEST, SUPPORTED};
 use warren_raft::driver::OpenError;
 use warren_raft::log_store::{LogStore, StoreError};
+use warren_recent_history::RecentHistory;
 
 use super::group_metadata::NodeMetadata;
 use super::{Boot, StartError, raft};

@@ -9,6 +9,7 @@ use warren_proto::ids::GroupId;
 use warren_proto::message::{KeysHeader, Message};
 use warren_queues::outbox::{Letter, SourceName};
 use warren_queues::quorum::Attributes;
+use warren_recent_history::Passed;
 
 use super::missing_routes::Probe;
 use super::quota::Grant;
@@ -18,7 +19,6 @@ use crate::dead_letter::DropCause;
 use crate::dead_letter::deaths::{Rewritten, public_keys, rewrite};
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::queue_rpc::router::QueueRouter;
-use crate::recent_history::{self, Passed};
 use crate::symptoms::{RetryLoops, describe};
 
 /// A message in memory, shared by the pipelines of its targets.
@@ -121,7 +121,7 @@ fn route_dead(dead: &Rewritten, router: &QueueRouter, vhost: &str, exchange: &st
     }
 
     let keys: Vec<&[u8]> = dead.keys.iter().map(|key| &key[..]).collect();
-    let (queues, history) = recent_history::route(&view, router.me(), (vhost, exchange), &keys, &dead.message);
+    let (queues, history) = warren_recent_history::route(&view, router.me(), (vhost, exchange), &keys, &dead.message);
     let queues = non_empty(queues, DropCause::Unroutable).and_then(|mut queues| {
         queues.retain(|queue| !dead.is_cycle(&queue.name));
         non_empty(queues, DropCause::Cycle)
@@ -136,7 +136,7 @@ fn route_result(message: &Message, router: &QueueRouter, vhost: &str) -> Route {
     let view = router.metadata().projections().peek();
 
     // Recent-history exchanges have already stored the message at its commit.
-    let (queues, _) = recent_history::route(&view, router.me(), (vhost, message.exchange()), &keys, message);
+    let (queues, _) = warren_recent_history::route(&view, router.me(), (vhost, message.exchange()), &keys, message);
     Route { queues: non_empty(queues, DropCause::Unroutable), history: Passed::default() }
 }
 

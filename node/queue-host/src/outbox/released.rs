@@ -6,11 +6,11 @@ use warren_metastore::records::Hold;
 use warren_proto::message::{KeysHeader, Message, annotations};
 use warren_proto::table::{FieldValue, ValueRef};
 use warren_queues::quorum::DeadReason;
+use warren_recent_history::Passed;
 
 use crate::dead_letter::REASONS;
 use crate::dead_letter::deaths::{died_in, public_keys};
 use crate::queue_rpc::router::QueueRouter;
-use crate::recent_history::Passed;
 
 /// The most holding queues that a message passes in a row. Deduplicating exchanges that are bound in a circle would
 /// otherwise pass it round forever, if each forgot its key before it came back.

@@ -75,7 +75,7 @@ pub struct QueueRouter {
     /// The streams' data.
     pub streams: Arc<crate::stream::Streams>,
     /// The messages that exchanges remember.
-    pub history: Arc<crate::recent_history::RecentHistory>,
+    pub history: Arc<warren_recent_history::RecentHistory>,
     /// Peers that have announced a clean shutdown.
     pub stopped: StoppedPeers,
     /// The peers that are expected back from a planned restart.

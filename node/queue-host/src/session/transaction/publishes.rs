@@ -14,10 +14,10 @@ use warren_memory::intake::{Spool, SpoolOwner};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Exchange, Stored};
 use warren_proto::ids::Reference;
+use warren_recent_history::Passed;
 
 use crate::direct_reply::ReplyAddress;
 use crate::queue_rpc::protocol::{Attributes, QueuedMessage};
-use crate::recent_history::Passed;
 use crate::route::{Route, Traced};
 
 #[derive(Debug)]
