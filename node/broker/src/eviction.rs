@@ -1,4 +1,4 @@
-//! [Evicts](warren_queue_host::queue_rpc::evictions) nodes that are gone, deletes their clients' exclusive queues,
+//! [Evicts](warren_queue_host::evictions) nodes that are gone, deletes their clients' exclusive queues,
 //! and tells those that return what they have lost.
 
 mod file;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls, Refusal};
 use warren_env::time::Instant;
 use warren_proto::ids::{NodeId, SessionRef};
-use warren_queue_host::queue_rpc::evictions::Losses;
+use warren_queue_host::evictions::Losses;
 use warren_queue_host::queue_rpc::registry::CloseReason;
 use warren_raft::defect::Defect;
 

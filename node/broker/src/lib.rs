@@ -70,6 +70,8 @@ pub use warren_queue_host::queue_rpc::router::QueueRouter;
 pub use warren_queue_host::route::Route;
 pub use warren_queue_host::session::registry::{CloseReason, EventReceiver, EventSender, SessionEvent};
 pub use warren_queue_host::session::{ConsumerSpec, Delivered, Output, PublishOptions, Session};
-pub use warren_queue_host::{dead_letter, direct_reply, outbox, queue, queue_rpc, session, stats, stream, symptoms};
+pub use warren_queue_host::{
+    dead_letter, direct_reply, mqtt, outbox, queue, queue_rpc, session, stats, stream, symptoms,
+};
 pub use warren_queues::quorum::{Config as QuorumConfig, OLDEST_SERVED, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
 pub use warren_raft::{defect, failpoint, meter};

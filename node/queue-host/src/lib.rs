@@ -9,13 +9,16 @@
 //! the classic store, and carries out their effects. [`stream`] holds the data of streams, which is read without going
 //! through the Raft log. The accounts of `warren-memory` bound the bytes that all of this holds.
 //!
-//! Nothing here knows of users, permissions or protocols.
+//! [`evictions`] tracks the nodes that are gone, and [`mqtt`] has the parts of that protocol that span nodes. Nothing
+//! here knows of users, permissions or the wire formats of clients.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
 pub mod capabilities;
 pub mod dead_letter;
 pub mod direct_reply;
+pub mod evictions;
+pub mod mqtt;
 pub mod outbox;
 pub mod queue;
 pub mod queue_rpc;

@@ -32,7 +32,16 @@ use crate::config::settings::{Log, LogLevel, LogOutput};
 const CATEGORIES: &[(&str, &[&str])] = &[
     ("connection", &["warren_amqp091::connection", "warren_net::listener", "warren_net::dispatch"]),
     ("channel", &["warren_amqp091::channel"]),
-    ("queue", &["warren_queue_host::queue", "warren_broker::queue", "warren_queues"]),
+    (
+        "queue",
+        &[
+            "warren_queue_host::evictions",
+            "warren_queue_host::mqtt",
+            "warren_queue_host::queue",
+            "warren_broker::queue",
+            "warren_queues",
+        ],
+    ),
     ("federation", &["warren_shovel"]),
     ("ra", &["warren_raft"]),
     ("user", &["warren_broker::access"]),

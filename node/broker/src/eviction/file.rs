@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use warren_metastore::records::SessionOwner;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
-use warren_queue_host::queue_rpc::evictions::Losses;
+use warren_queue_host::evictions::Losses;
 
 const FILE: &str = "evictions.json";
 

@@ -23,13 +23,13 @@ use warren_proto::peer;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::{Lane, PeerStatus, Transport};
 
-use super::mailbox::{MailBatch, Mailboxes};
 use super::pacing::ReadWaits;
 use super::protocol::{QueueEvent, ToQueue, ToSession};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, ReadAhead};
 use super::registry::Sessions;
 use super::{shared_frame, wire};
 use crate::direct_reply::flow::InTransit;
+use crate::mqtt::mailbox::{MailBatch, Mailboxes};
 
 /// Bytes of one frame after which a new one is begun.
 const FRAME_BYTES: usize = 2 << 20;

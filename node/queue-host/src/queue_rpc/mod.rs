@@ -4,17 +4,13 @@
 //! [`registry`] the session that an event is for.
 
 mod body;
-pub mod client_ids;
 mod commit;
-pub mod evictions;
 mod forwarder;
 mod home;
 mod inbox;
 pub(crate) mod inline_handling;
 mod input_holds;
 mod lifecycle;
-pub mod mailbox;
-mod mailbox_receipts;
 pub(crate) mod pacing;
 pub mod protocol;
 pub mod queue_transport;
@@ -26,6 +22,5 @@ pub(crate) mod sequencer;
 mod shared_frame;
 mod stats;
 mod stream;
-mod takeover_wait;
 #[doc(hidden)]
 pub mod wire;

@@ -19,15 +19,15 @@ use warren_raft::defect::Defect;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::{PeerStatus, Transport};
 
-use super::client_ids::ClientIds;
-use super::evictions::Evictions;
 use super::forwarder::{Drops, Forwarder, Outgoing, Parcel, encode, put_on_lane};
-use super::mailbox::{MailBatch, Mailboxes};
 use super::pacing::{self, ReadWaits};
 use super::protocol::{QueueItem, ToQueue, ToSession};
 use super::{shared_frame, wire};
 use crate::direct_reply::NO_QUEUE;
 use crate::direct_reply::flow::InTransit;
+use crate::evictions::Evictions;
+use crate::mqtt::client_ids::ClientIds;
+use crate::mqtt::mailbox::{MailBatch, Mailboxes};
 use crate::queue_rpc::registry::Sessions;
 
 /// Roughly how many body bytes may wait in memory for one peer. Further deliveries leave their bodies in the log.
@@ -47,7 +47,7 @@ pub trait LocalQueues: Send + Sync + 'static {
 #[derive(warren_env::SendSync)]
 pub struct QueueTransport {
     pub(crate) me: NodeId,
-    pub(super) client_ids: Mutex<ClientIds>,
+    pub(crate) client_ids: Mutex<ClientIds>,
     evictions: Evictions,
     expiry_held_until: Mutex<Option<warren_env::time::Instant>>,
     clock: OnceLock<Arc<ClusterClock>>,
@@ -259,7 +259,7 @@ impl QueueTransport {
         }
     }
 
-    pub(super) fn to_node(&self, node: NodeId, message: peer::broker_message::Kind) {
+    pub(crate) fn to_node(&self, node: NodeId, message: peer::broker_message::Kind) {
         self.forward(node, Outgoing::Node(Box::new(message)));
     }
 

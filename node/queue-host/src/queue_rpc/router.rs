@@ -13,12 +13,12 @@ use warren_raft::disk::DiskHealth;
 use warren_raft::machine::EntryReader;
 use warren_raft::transport::PeerStatus;
 
+use crate::mqtt::takeover_wait::{IS_WRITING, TIME_LEFT};
 use crate::queue_rpc::home::{StoppedPeers, home_is_down};
 use crate::queue_rpc::protocol::{QueueEvent, QueueItem, QueueReply, QueueRequest, QueueStats, ToQueue, ToSession};
 use crate::queue_rpc::queue_transport::QueueTransport;
 use crate::queue_rpc::registry::Sessions;
 use crate::queue_rpc::restarts::{HomeStatus, Restarts};
-use crate::queue_rpc::takeover_wait::{IS_WRITING, TIME_LEFT};
 use crate::session::ClosedChannels;
 
 /// How long an operation waits for a queue that has no leader.

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use tokio::time::{Instant, sleep};
-use warren_broker::queue_rpc::client_ids::ClientIdGuard;
+use warren_broker::mqtt::client_ids::ClientIdGuard;
 use warren_connection::Transport;
 use warren_proto::mqtt::{Reason, kind};
 

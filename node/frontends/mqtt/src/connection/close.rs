@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use warren_broker::clock::now_ms;
-use warren_broker::queue_rpc::client_ids::ClientIdGuard;
+use warren_broker::mqtt::client_ids::ClientIdGuard;
 use warren_connection::{Transport, log_client};
 use warren_metastore::machine::Write;
 use warren_proto::egress::FrameSink;

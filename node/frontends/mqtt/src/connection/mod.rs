@@ -31,8 +31,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use warren_broker::mqtt::client_ids::ClientIdGuard;
 use warren_broker::operations::Context;
-use warren_broker::queue_rpc::client_ids::ClientIdGuard;
 use warren_broker::{Delivered, EventReceiver, Publisher, Session};
 use warren_connection::{Framing, Gate, OpenConnection, Transport};
 use warren_metastore::machine::Write;

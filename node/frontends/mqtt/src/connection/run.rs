@@ -7,7 +7,7 @@ use std::time::Duration;
 use warren_broker::access::{Permission, Resource, Revoked};
 use warren_broker::events::Attributed;
 use warren_broker::intake::{Held, LARGE};
-use warren_broker::queue_rpc::client_ids::Takeover;
+use warren_broker::mqtt::client_ids::Takeover;
 use warren_broker::{CloseReason, Output, SessionEvent};
 use warren_connection::{Blocking, Demand, close_text};
 use warren_proto::egress::FrameSink;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_broker::BrokerError;
 use warren_broker::access::Permission;
-use warren_broker::queue_rpc::mailbox;
+use warren_broker::mqtt::mailbox;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind};

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use warren_broker::HoldReason;
 use warren_broker::intake::Held;
 use warren_broker::metadata::WriteError;
-use warren_broker::queue_rpc::client_ids::ClientIdGuard;
+use warren_broker::mqtt::client_ids::ClientIdGuard;
 use warren_connection::{Gate, Transport};
 use warren_metastore::machine::Write;
 use warren_proto::mqtt::{kind, write};

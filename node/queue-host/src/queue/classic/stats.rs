@@ -4,7 +4,7 @@
 //! nothing, so they are neither listed nor counted.
 
 use super::queue::State;
-use crate::queue_rpc::evictions::Evictions;
+use crate::evictions::Evictions;
 use crate::queue_rpc::protocol::{ConsumerStats, ConsumerStatus, QueueStats};
 
 /// The counts that the reply to a declare needs.

@@ -16,8 +16,8 @@ use super::GroupContext;
 use super::checkpoint::Snapshots;
 use super::headers::HeaderBytes;
 use super::mirror::MirrorState;
+use crate::evictions::Losses;
 use crate::queue::pins::Pins;
-use crate::queue_rpc::evictions::Losses;
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 
 /// The replicated queue, and the local state that outlasts a term.

@@ -11,7 +11,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
 
-use crate::queue_rpc::mailbox::MailBatch;
+use crate::mqtt::mailbox::MailBatch;
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::queue_rpc::queue_transport::QueueTransport;
 

@@ -15,7 +15,7 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
 
 use super::client_ids::{ClientIdGuard, claim_message};
-use super::router::QueueRouter;
+use crate::queue_rpc::router::QueueRouter;
 
 /// How long a new connection waits for older ones that make no progress.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,9 +29,9 @@ const WRITE_POLLS: [Duration; 2] = [Duration::from_millis(2), Duration::from_mil
 const FIRST_REMOTE_POLL: Duration = Duration::from_millis(32);
 
 /// Asks whether a connection that a claim replaces is waiting for a metadata write.
-pub(super) const IS_WRITING: Method<MqttClaim, bool> = Method::new("mqtt/writing", Codec::PROTOBUF, Codec::JSON);
+pub(crate) const IS_WRITING: Method<MqttClaim, bool> = Method::new("mqtt/writing", Codec::PROTOBUF, Codec::JSON);
 /// Asks for how many more milliseconds the connections that a claim replaces are worth waiting for.
-pub(super) const TIME_LEFT: Method<MqttClaim, u64> = Method::new("mqtt/takeover", Codec::PROTOBUF, Codec::BIG_ENDIAN);
+pub(crate) const TIME_LEFT: Method<MqttClaim, u64> = Method::new("mqtt/takeover", Codec::PROTOBUF, Codec::BIG_ENDIAN);
 
 /// A connection's latest metadata write, or wait for an authorisation backend.
 #[derive(Clone, Copy, Default)]
@@ -97,7 +97,7 @@ impl QueueRouter {
     }
 
     /// This node's reply to [`IS_WRITING`].
-    pub(super) fn is_takeover_writing(&self, claim: &MqttClaim) -> bool {
+    pub(crate) fn is_takeover_writing(&self, claim: &MqttClaim) -> bool {
         self.queue_transport.last_writes_before(claim).iter().any(|write| matches!(write, LastWrite::Began(_)))
     }
 
@@ -122,7 +122,7 @@ impl QueueRouter {
     }
 
     /// This node's reply to [`TIME_LEFT`].
-    pub(super) fn takeover_time_left(&self, claim: &MqttClaim) -> u64 {
+    pub(crate) fn takeover_time_left(&self, claim: &MqttClaim) -> u64 {
         if !self.metadata.reaches_leader() {
             return 0;
         }

@@ -138,12 +138,12 @@ impl Evictions {
             .collect()
     }
 
-    pub(super) fn is_evicted(&self, node: NodeId) -> bool {
+    pub(crate) fn is_evicted(&self, node: NodeId) -> bool {
         self.nodes.lock().get(&node).is_some_and(|absence| matches!(absence.stage, Stage::Evicted { .. }))
     }
 
     /// Whether a node has been gone for so long that nobody should wait for the results of its eviction.
-    pub(super) fn is_overdue(&self, node: NodeId, now: Instant) -> bool {
+    pub(crate) fn is_overdue(&self, node: NodeId, now: Instant) -> bool {
         match self.nodes.lock().get(&node).map(|absence| absence.stage) {
             Some(Stage::GoneSince(since) | Stage::Evicted { gone_since: since }) => now >= since + EVICTION_TIMEOUT,
             // This node has not handled the failure detector's event yet, so the wait has only just begun.

@@ -25,10 +25,10 @@ use warren_proto::ids::NodeId;
 use warren_proto::peer::MqttClaim;
 use warren_proto::peer::broker_message::Kind;
 
-use super::queue_transport::QueueTransport;
-use super::router::QueueRouter;
 use super::takeover_wait::LastWrite;
 pub use super::takeover_wait::Writing;
+use crate::queue_rpc::queue_transport::QueueTransport;
+use crate::queue_rpc::router::QueueRouter;
 
 /// Interval at which a new connection checks whether the nodes that it waits for are still up.
 const PEER_CHECK: Duration = Duration::from_millis(100);
@@ -69,7 +69,7 @@ struct Holder {
 
 /// The client identifiers of this node.
 #[derive(Default)]
-pub(super) struct ClientIds {
+pub(crate) struct ClientIds {
     clock: u64,
     /// The connections that hold each client identifier, oldest first.
     holders: HashMap<Key, SmallVec<Holder, 1>>,
@@ -316,7 +316,7 @@ impl QueueTransport {
         Some(live.collect())
     }
 
-    pub(super) fn claim_received(&self, from: NodeId, claim: MqttClaim) {
+    pub(crate) fn claim_received(&self, from: NodeId, claim: MqttClaim) {
         let key = (claim.vhost.into(), claim.client_id.into());
         self.claimed(from, &key, claim.epoch, Takeover { cancel_will: claim.cancel_will });
     }
@@ -352,7 +352,7 @@ impl QueueTransport {
     }
 
     /// Records that the node `from` has granted this node's claim of `epoch`: it has no older connection left.
-    pub(super) fn granted(&self, from: NodeId, epoch: u64) {
+    pub(crate) fn granted(&self, from: NodeId, epoch: u64) {
         let mut ids = self.client_ids.lock();
         ids.silent.remove(&from);
         let Some((nodes, _)) = ids.waiting.get_mut(&epoch) else { return };

@@ -178,7 +178,7 @@ pub struct Mailboxes {
 }
 
 impl Mailboxes {
-    pub(super) fn new(budget: Meter) -> Self {
+    pub(crate) fn new(budget: Meter) -> Self {
         Mailboxes { budget, open: RwLock::default(), dropped: AtomicU64::new(0), logged_at: Mutex::default() }
     }
 
@@ -215,7 +215,7 @@ impl Mailboxes {
         })
     }
 
-    pub(super) fn count_dropped(&self, messages: usize) {
+    pub(crate) fn count_dropped(&self, messages: usize) {
         if messages == 0 {
             return;
         }
@@ -228,7 +228,7 @@ impl Mailboxes {
         }
     }
 
-    pub(super) fn deliver(&self, groups: impl Iterator<Item = GroupId>, batch: &MailBatch, drops: &QueueDrops) {
+    pub(crate) fn deliver(&self, groups: impl Iterator<Item = GroupId>, batch: &MailBatch, drops: &QueueDrops) {
         let mut count = 0;
         let mut has_stamps = false;
         for message in batch.iter() {
