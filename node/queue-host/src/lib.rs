@@ -6,8 +6,8 @@
 //! events back.
 //!
 //! [`queue`] *hosts* the queues that run here: it drives the state machines of `warren-queues` from a Raft log or from
-//! the classic store, and carries out their effects. [`stream`] holds the data of streams, which is read without going
-//! through the Raft log. The accounts of `warren-memory` bound the bytes that all of this holds.
+//! the classic store, and carries out their effects. [`stream`] does so for streams, and holds their data, which is read
+//! without going through the Raft log. The accounts of `warren-memory` bound the bytes that all of this holds.
 //!
 //! [`evictions`] tracks the nodes that are gone, and [`mqtt`] has the parts of that protocol that span nodes. Nothing
 //! here knows of users, permissions or the wire formats of clients.

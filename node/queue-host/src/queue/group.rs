@@ -50,7 +50,7 @@ pub use outbox::OutboxRequest;
 pub(crate) use outbox::member_source;
 #[cfg(test)]
 pub(crate) use requests::command;
-pub(super) use requests::refusal;
+pub(crate) use requests::refusal;
 pub use requests::refuse;
 
 /// The longest queue whose entries count as quick to apply. In a longer queue even one command can take long, such as a

@@ -79,7 +79,7 @@ impl QueueHosts {
         let members = begin.iter().map(|m| Member { uid: m.uid, node: m.node, role: role(m.uid) }).collect();
         let is_copy = self.metadata.is_standby_vhost(&queue.vhost);
 
-        let arguments = super::stream::with_initial_offset(super::group::member_arguments(queue), queue);
+        let arguments = crate::stream::machine::with_initial_offset(super::group::member_arguments(queue), queue);
         let init = crate::standby::mark_as_copy(arguments, is_copy);
         let spec = GroupSpec {
             group: queue.group,

@@ -11,7 +11,7 @@ use super::machine::GroupMachine;
 use crate::queue_rpc::protocol::{Body, Delivery, QueueStats, load, load_bodies};
 
 /// Bytes of messages that one peek reads, unless its first message alone has more.
-pub(super) const PEEK_BYTES: usize = 16 << 20;
+pub(crate) const PEEK_BYTES: usize = 16 << 20;
 
 impl QueueHosts {
     /// The stats of the queues that this node leads: all, or those among `only`.
@@ -79,7 +79,7 @@ impl QueueHosts {
         let mut messages = match queue.kind {
             QueueKind::MqttQos0 => Vec::new(),
 
-            QueueKind::Stream => return super::stream::peek(&self.streams, queue, offset, count).await,
+            QueueKind::Stream => return crate::stream::machine::peek(&self.streams, queue, offset, count).await,
             QueueKind::Classic | QueueKind::Quorum => match self.classic.peek(group, offset, count) {
                 Some(messages) => messages,
                 None => self.quorum.inspect(&[group], move |machine| machine.peek(offset, count)).await.pop()?.1,

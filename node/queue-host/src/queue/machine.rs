@@ -14,10 +14,10 @@ use warren_raft::machine::{
 };
 
 use super::group::{GroupContext, GroupRequest, HandoverRequest, OutboxRequest, QuorumMachine};
-use super::stream::StreamMachine;
 use crate::queue_rpc::protocol::{Delivery, QueueStats};
 use crate::standby::{AppendRecords, Member, is_marked};
 use crate::stream::Streams;
+use crate::stream::machine::StreamMachine;
 
 /// A member of a replicated queue.
 pub enum GroupMachine {

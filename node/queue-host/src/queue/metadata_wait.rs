@@ -12,7 +12,7 @@ use super::group::GroupContext;
 
 /// A leader's wait until its node has applied the metadata that it had heard of when the term began. On the legacy
 /// store, the leader also waits until the node's tables may decide the queue's settings.
-pub(super) struct MetadataWait {
+pub(crate) struct MetadataWait {
     /// It never rises, because a slow node among constant declarations is always behind. `None` ends the wait.
     awaited: Option<Reference>,
     /// The time of the leader's first check, which is after its election.

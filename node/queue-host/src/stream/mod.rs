@@ -1,11 +1,12 @@
-//! The data of streams: this node's replicas, and reading from any node.
+//! Streams: this node's members and their data, and reading from any node.
 //!
-//! Writes go through a stream's Raft group (`queue::stream`). Reads do not: a [`Reader`] takes committed chunks from
+//! Writes go through a stream's Raft group (`machine`). Reads do not: a [`Reader`] takes committed chunks from
 //! the local replica, or from another node if there is no local replica or it lacks those chunks.
 
 mod clients;
 mod generation;
 mod loss;
+pub(crate) mod machine;
 mod options;
 mod peers;
 mod reader;

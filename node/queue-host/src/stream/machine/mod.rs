@@ -24,13 +24,13 @@ use warren_raft::machine::{
 };
 use warren_stream_store::Blob;
 
-use super::group::{GroupContext, GroupRequest, refusal, refuse};
-use super::metadata_wait::MetadataWait;
+use crate::queue::group::{GroupContext, GroupRequest, refusal, refuse};
+use crate::queue::metadata_wait::MetadataWait;
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToQueue, ToSession};
 use crate::queue_rpc::sequencer::Sequencer;
 use crate::stream::{Replica, Streams};
 
-pub(super) use peek::peek;
+pub(crate) use peek::peek;
 
 /// The initial offset among a member's arguments. It is not the declared argument, which the stored arguments of a
 /// member of Warren 0.8 can have although its stream began at 0.
@@ -41,7 +41,7 @@ const FORGOTTEN_WARNING_MS: u64 = 60_000;
 
 /// Puts the initial offset in a stream's record into its member's arguments, in place of any value that a client has
 /// declared under that name.
-pub(super) fn with_initial_offset(arguments: Bytes, queue: &records::Queue) -> Bytes {
+pub(crate) fn with_initial_offset(arguments: Bytes, queue: &records::Queue) -> Bytes {
     let offset = queue.initial_offset().unwrap_or(0);
     let mut table = FieldTable::decode_bare(&arguments).unwrap_or_default();
     if offset == 0 && table.get(START_ARGUMENT).is_none() {
@@ -88,7 +88,7 @@ struct Leader {
 }
 
 impl StreamMachine {
-    pub(super) fn new(context: Arc<GroupContext>, streams: Arc<Streams>, arguments: &FieldTable) -> Self {
+    pub(crate) fn new(context: Arc<GroupContext>, streams: Arc<Streams>, arguments: &FieldTable) -> Self {
         let start = arguments.get(START_ARGUMENT).and_then(FieldValue::as_int).map_or(0, i64::cast_unsigned);
         let stream = Stream::starting_at(stream_config(arguments, &Definition::new()), start);
         StreamMachine {
@@ -107,7 +107,7 @@ impl StreamMachine {
     }
 
     /// Whether the stream has applied the settings in this node's metadata.
-    pub(super) fn is_configured(&self, group: GroupId) -> bool {
+    pub(crate) fn is_configured(&self, group: GroupId) -> bool {
         self.streams.metadata.stream_config(group) == Some(self.stream.config())
     }
 
