@@ -99,6 +99,11 @@ impl MqttSession {
     /// How the names of a session's own queues begin.
     pub const QUEUE_PREFIX: &str = "mqtt-subscription-";
 
+    /// Whether the queue of this name is kept for a client's session, also while the client is away.
+    pub fn is_session_queue(name: &str) -> bool {
+        name.starts_with(Self::QUEUE_PREFIX)
+    }
+
     /// The session of a client.
     pub fn get(tree: &Tree, vhost: &str, client_id: &str) -> Result<Option<Stored<Self>>, Invalid> {
         stored::get(tree, &path(vhost, client_id))

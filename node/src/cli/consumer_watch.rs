@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::{Map, Value};
-use warren_broker::stats::Protocol;
 use warren_management::wire::{DOCUMENT, Row};
 use warren_management::{Code, Error, Pid, Result};
+use warren_metastore::records::MqttSession;
 
 use super::Call;
 use super::target::{Failure, NodeReply};
@@ -220,7 +220,7 @@ fn client_name(given: Option<&Value>, row: &Row) -> Option<String> {
 /// stay away.
 fn is_lasting(queue: &Row) -> bool {
     let is_set = |column: &str| queue.get(column) == Some(&Value::Bool(true));
-    !is_set("exclusive") && !is_set("auto_delete") && !Protocol::is_session_queue(text(queue, "name"))
+    !is_set("exclusive") && !is_set("auto_delete") && !MqttSession::is_session_queue(text(queue, "name"))
 }
 
 /// A queue still lists a consumer whose node it cannot reach.

@@ -61,11 +61,6 @@ impl Protocol {
             Self::Http => "http",
         }
     }
-
-    /// Whether a protocol keeps the queue of this name for a client's session, also while the client is away.
-    pub fn is_session_queue(name: &str) -> bool {
-        name.starts_with("mqtt-subscription-")
-    }
 }
 
 /// What this node's clients of one protocol have done.

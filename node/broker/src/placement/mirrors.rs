@@ -6,8 +6,7 @@
 use warren_cluster::feature_flags::Release;
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_cluster::policy::{self, Mirrors};
-use warren_metastore::records::{MoveStage, Queue, QueueKind, StandbyOrigin};
-use warren_queue_host::stats::Protocol;
+use warren_metastore::records::{MoveStage, MqttSession, Queue, QueueKind, StandbyOrigin};
 
 use super::{Placer, REDUNDANT};
 use crate::mirroring::check_enabled;
@@ -24,7 +23,7 @@ pub(crate) fn takes_default_replicas(queue: &Queue) -> bool {
         && queue.durable
         && !queue.auto_delete
         && queue.exclusive_owner.is_none()
-        && !Protocol::is_session_queue(&queue.name)
+        && !MqttSession::is_session_queue(&queue.name)
 }
 
 impl Placer {

@@ -10,10 +10,9 @@ use std::time::Duration;
 use warren_cluster::policy;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{MqttShare, Queue, QueueKind};
+use warren_metastore::records::{MqttSession, MqttShare, Queue, QueueKind};
 use warren_proto::ids::GroupId;
 use warren_proto::table::FieldTable;
-use warren_queue_host::stats::Protocol;
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
@@ -67,7 +66,7 @@ pub(crate) async fn run(replicas: Weak<Replicas>) {
 /// Whether Warren declared the queue: for an exchange that holds messages, for MQTT or for a federation link.
 fn is_internal(queue: &Queue) -> bool {
     queue.holds_for().is_some()
-        || Protocol::is_session_queue(&queue.name)
+        || MqttSession::is_session_queue(&queue.name)
         || queue.name.starts_with(MqttShare::QUEUE_PREFIX)
         || FieldTable::decode_bare(&queue.arguments).is_ok_and(|table| table.get("x-internal-purpose").is_some())
 }

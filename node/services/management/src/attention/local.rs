@@ -8,9 +8,9 @@ use warren_broker::field_json::encoded;
 use warren_broker::policy::merged;
 use warren_broker::queue::Head;
 use warren_broker::queue_rpc::protocol::QueueStats;
-use warren_broker::stats::{Metric, Protocol, Subject};
+use warren_broker::stats::{Metric, Subject};
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Hold, QueueKind};
+use warren_metastore::records::{Hold, MqttSession, QueueKind};
 use warren_proto::ids::GroupId;
 
 use super::rules::{Evidence, GROWTH_STEPS};
@@ -82,7 +82,7 @@ fn node_row(broker: &Broker, query: &Query, led: &[(GroupId, QueueStats)]) -> Ro
 fn is_meant_to_hold(queue: &QueueTarget, stats: &QueueStats) -> bool {
     matches!(queue.kind, QueueKind::Stream | QueueKind::MqttQos0)
         || Hold::of_queue(&queue.name, queue.kind).is_some()
-        || (stats.consumers.is_empty() && Protocol::is_session_queue(&queue.name))
+        || (stats.consumers.is_empty() && MqttSession::is_session_queue(&queue.name))
 }
 
 fn expires_into_exchange(broker: &Broker, queue: &QueueTarget, head: Head) -> bool {

@@ -8,9 +8,8 @@ use warren_cluster::field_json;
 use warren_cluster::policy::settings::Setting;
 use warren_cluster::policy::{ATOMIC_COMMIT_KEY, EffectiveSettings, Risk, protector};
 use warren_metastore::projections::Applied;
-use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind, Stored};
+use warren_metastore::records::{Conversion, MqttSession, MqttShare, Queue, QueueKind, Stored};
 use warren_proto::table::{FieldTable, FieldValue};
-use warren_queue_host::stats::Protocol;
 
 use super::Mode;
 use crate::changes::Change;
@@ -144,7 +143,7 @@ pub(super) fn table(arguments: &[u8]) -> FieldTable {
 /// Refuses a queue whose record belongs to a client, or to an operation that is under way.
 pub(super) fn check_state(queue: &Queue) -> Result<(), Refusal> {
     let is_mqtt = queue.kind == QueueKind::MqttQos0
-        || Protocol::is_session_queue(&queue.name)
+        || MqttSession::is_session_queue(&queue.name)
         || queue.name.starts_with(MqttShare::QUEUE_PREFIX);
     let states = [
         (is_mqtt, "the queue of an MQTT subscription"),
