@@ -83,6 +83,7 @@
 //! ```
 
 pub mod export;
+pub mod field_json;
 pub mod legacy;
 pub mod machine;
 pub mod migration;

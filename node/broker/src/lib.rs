@@ -57,12 +57,11 @@ pub use queue_supervisor::QueueSupervisor;
 pub use sampler::open_descriptors;
 pub use warren_cluster::policy::LeaderLocator;
 pub use warren_cluster::tasks::Tasks;
-pub use warren_cluster::{
-    alarms, clock, events, feature_flags, field_json, identity, legacy_store, membership, metadata, policy,
-};
+pub use warren_cluster::{alarms, clock, events, feature_flags, identity, legacy_store, membership, metadata, policy};
 pub use warren_error as error;
 pub use warren_error::BrokerError;
 pub use warren_memory::{budget, intake, key_budget, reservations};
+pub use warren_metastore::field_json;
 pub use warren_queue_host::capabilities::Capabilities;
 pub use warren_queue_host::queue_rpc::protocol::{Attributes, ConsumerStatus, QueuedMessage, Settlement};
 pub use warren_queue_host::queue_rpc::restarts::HomeStatus;

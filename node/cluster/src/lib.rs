@@ -18,7 +18,6 @@ pub mod alarms;
 pub mod clock;
 pub mod events;
 pub mod feature_flags;
-pub mod field_json;
 pub mod identity;
 pub mod legacy_store;
 pub mod membership;

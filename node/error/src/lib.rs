@@ -7,7 +7,7 @@ mod precondition;
 
 use thiserror::Error;
 use warren_cluster::feature_flags::{FeatureDenied, FlagRequired};
-use warren_cluster::field_json::TooDeep;
+use warren_metastore::field_json::TooDeep;
 
 pub use access::{Lock, LoopbackRule, Refusal, Restriction};
 pub use availability::{Failure, Missing, Unavailable};

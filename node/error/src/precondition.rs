@@ -4,7 +4,7 @@
 
 use thiserror::Error;
 use warren_cluster::feature_flags::FlagRequired;
-use warren_cluster::field_json::TooDeep;
+use warren_metastore::field_json::TooDeep;
 
 /// The argument, limit or state that forbids an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use warren_cluster::field_json;
 use warren_http::Json;
+use warren_metastore::field_json;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     if let Ok(text) = str::from_utf8(data) {

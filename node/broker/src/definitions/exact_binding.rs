@@ -6,7 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use warren_cluster::field_json;
+use warren_metastore::field_json;
 use warren_metastore::records::Binding;
 use warren_proto::table::FieldTable;
 

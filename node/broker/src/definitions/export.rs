@@ -6,8 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use warren_cluster::field_json::{clipped, encoded};
 use warren_cluster::identity;
+use warren_metastore::field_json::{clipped, encoded};
 use warren_metastore::projections::View;
 use warren_metastore::records::{
     Binding, Cluster, DestinationKind, Exchange, GlobalParameter, HashingAlgorithm, Invalid, OperatorPolicy, Parameter,

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
-use warren_cluster::field_json::{self, NotATable};
 use warren_cluster::metadata::Metadata;
+use warren_metastore::field_json::{self, NotATable};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::Queue;
 use warren_proto::table::{FieldTable, FieldValue};

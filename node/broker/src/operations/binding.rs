@@ -47,7 +47,7 @@ impl Topology {
 
         self.check_binding(cx, &spec).await?;
         let source = source.ok_or_else(|| no_exchange(&cx.vhost, &spec.source))?;
-        warren_cluster::field_json::check_depth(&spec.arguments)?;
+        warren_metastore::field_json::check_depth(&spec.arguments)?;
         fits(self.rules(), &source, &spec)?;
         let binding = binding(&cx.vhost, &spec);
         self.check_room_for(&binding)?;

@@ -77,7 +77,7 @@ impl Topology {
         self.access.check(&cx.user, &cx.vhost, Permission::Configure, Resource::Exchange(&name)).await?;
         let alternate = alternate_of(cx, &name, &spec.arguments)?;
         if self.metadata.exchange(&cx.vhost, &name).is_none() {
-            warren_cluster::field_json::check_depth(&spec.arguments)?;
+            warren_metastore::field_json::check_depth(&spec.arguments)?;
         }
 
         let wanted = Exchange {

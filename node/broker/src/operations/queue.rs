@@ -171,7 +171,7 @@ impl Topology {
         home: Option<NodeId>,
     ) -> Result<Option<QueueDeclared>, BrokerError> {
         let named = Named { vhost: &cx.vhost, name: &spec.name };
-        warren_cluster::field_json::check_depth(&spec.arguments)?;
+        warren_metastore::field_json::check_depth(&spec.arguments)?;
         arguments::check(kind, &spec.arguments, named)?;
         if !Capabilities::of(kind).temporary {
             check_quorum_flags(spec, named)?;

@@ -3,10 +3,10 @@
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tokio::sync::Notify;
+use warren_metastore::field_json;
 use warren_metastore::records::Queue;
 
 use super::{ACTOR, BoundedQueue, Event, UNKNOWN_USER};
-use crate::field_json;
 
 /// Bytes that may wait in each category: some 20,000 entries.
 const MAX_WAITING_BYTES: usize = 4 << 20;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
+use warren_metastore::field_json;
 use warren_metastore::projections::{Applied, QueueTarget};
 use warren_metastore::records::{
     BindingNode, Delta, DestinationKind, Exchange, FeatureFlags, MaintenanceStatus, Parameter, Permission, Policy,
@@ -13,7 +14,6 @@ use warren_proto::table::FieldTable;
 
 use super::EventKind::{self, *};
 use super::{ACTOR, Events, INTERNAL_USER, Importance, RequestDetails, Requester, UNKNOWN_USER, table, texts};
-use crate::field_json;
 use crate::identity::queue_type;
 
 impl Events {

@@ -6,6 +6,7 @@ use std::fmt;
 
 use serde::Serialize;
 use serde_json::Value;
+use warren_metastore::field_json;
 use warren_metastore::projections::Applied;
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::table::FieldTable;
@@ -15,7 +16,6 @@ use super::merge::delivery_limit;
 use super::options::policy_rate;
 use super::settings::{Precedence, SETTINGS, Support, Target};
 use super::{QuorumSettings, merged, stream_config};
-use crate::field_json;
 
 /// The settings that a queue's arguments and policies put in force together.
 #[derive(Debug, Clone, Default, PartialEq)]

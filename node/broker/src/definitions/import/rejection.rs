@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 use warren_cluster::feature_flags::FeatureDenied;
-use warren_cluster::field_json::NotATable;
 use warren_error::BrokerError;
+use warren_metastore::field_json::NotATable;
 
 use super::lines;
 use crate::definitions::queue_arguments::InvalidFormerSets;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use warren_cluster::field_json;
+use warren_metastore::field_json;
 use warren_metastore::projections::Policies;
 use warren_metastore::records::{self, DestinationKind, ExchangeKind, QueueKind};
 use warren_proto::table::{FieldTable, FieldValue};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::Value;
-use warren_cluster::field_json;
 use warren_cluster::policy::settings::Setting;
 use warren_cluster::policy::{ATOMIC_COMMIT_KEY, EffectiveSettings, Risk, protector};
+use warren_metastore::field_json;
 use warren_metastore::projections::Applied;
 use warren_metastore::records::{Conversion, MqttSession, MqttShare, Queue, QueueKind, Stored};
 use warren_proto::table::{FieldTable, FieldValue};
