@@ -2,8 +2,8 @@
 //!
 //! The *metadata* is a tree of virtual hosts, users, queues, exchanges, bindings and policies. Every node keeps all of
 //! it, reads its own copy, and writes through one Raft group. A cluster that has not migrated yet keeps the same
-//! records in the [`legacy_store`], behind the same handle. [`policy`] turns the policies that match a queue into its
-//! settings, and [`events`] reports changes.
+//! records in the [`legacy_store`], behind the same handle. It applies `warren-policy` to the policies that match a
+//! queue, and [`events`] reports changes.
 //!
 //! [`membership`] is how a node finds the others and joins or leaves them. [`feature_flags`] say which formats and peer
 //! messages all members understand, so that a cluster can be upgraded node by node. [`clock`] gives them one time to
@@ -23,5 +23,4 @@ pub mod legacy_store;
 pub mod membership;
 pub mod metadata;
 pub mod peer_calls;
-pub mod policy;
 pub mod tasks;

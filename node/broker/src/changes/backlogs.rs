@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use warren_cluster::peer_calls::{Method, PeerCalls};
-use warren_cluster::policy::Backlog;
+use warren_policy::Backlog;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::Broker;

@@ -1,7 +1,7 @@
 //! Tells an operator what new settings would do to a queue, or have done.
 
 use serde::Serialize;
-use warren_cluster::policy::{Cost, DeadLetterRoute, Loss, SettingChange};
+use warren_policy::{Cost, DeadLetterRoute, Loss, SettingChange};
 use warren_queue_host::symptoms::quoted;
 
 use super::Change;

@@ -19,9 +19,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
-use warren_cluster::policy::{Backlog, Cost, DeadLetterRoute, EffectiveSettings};
 use warren_metastore::projections::{Applied, Policies, QueueTarget, View};
 use warren_metastore::records::{Queue, Stored};
+use warren_policy::{Backlog, Cost, DeadLetterRoute, EffectiveSettings};
 use warren_proto::ids::GroupId;
 
 use crate::Broker;

@@ -1,7 +1,7 @@
 //! What a change would do to the cluster, and whether it may be made.
 
-use warren_cluster::policy::{Loss, protector};
 use warren_metastore::records::Queue;
+use warren_policy::{Loss, protector};
 use warren_queue_host::symptoms::quoted;
 
 use super::{Change, DisplacedLink, Impact, Tense};
@@ -181,9 +181,9 @@ mod tests {
     use std::sync::Arc;
 
     use serde_json::{Value, json};
-    use warren_cluster::policy::{Backlog, Cost, DeadLetterRoute};
     use warren_metastore::projections::Policies;
     use warren_metastore::records::{ApplyTo, Policy, QueueKind, Stored};
+    use warren_policy::{Backlog, Cost, DeadLetterRoute};
     use warren_proto::ids::Reference;
 
     use super::*;

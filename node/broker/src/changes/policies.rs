@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use warren_cluster::metadata::WriteError;
-use warren_cluster::policy::{Backlog, Kind};
 use warren_env::blocking::in_place;
 use warren_env::time::Instant;
 use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
+use warren_policy::{Backlog, Kind};
 
 use super::{Change, Mode, Plan, Tense, addresses_of, is_outdated, links};
 use crate::Broker;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use warren_cluster::policy::{DeadLetterRoute, EffectiveSettings};
 use warren_metastore::projections::{Destination, Hop, QueueTarget, View};
 use warren_metastore::records::{Binding, ExchangeKind, Queue};
+use warren_policy::{DeadLetterRoute, EffectiveSettings};
 use warren_proto::ids::{GroupId, NodeId};
 
 /// Two routing keys that differ in their words and in their number of words. Bindings that route both keys, such as `#`

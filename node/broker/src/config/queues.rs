@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use warren_cluster::policy::LeaderLocator;
 use warren_metastore::records::QueueKind;
+use warren_policy::LeaderLocator;
 use warren_proto::ids::MachineVersion;
 
 use crate::{MACHINE_VERSIONS, PriorityMode};

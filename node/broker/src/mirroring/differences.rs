@@ -1,8 +1,7 @@
 //! What clients would notice if a classic queue became a quorum queue, beyond the [obstacles](super::Obstacle) to that.
 
-use warren_cluster::policy;
-use warren_cluster::policy::settings::SETTINGS;
 use warren_metastore::records::QueueKind;
+use warren_policy::settings::SETTINGS;
 use warren_proto::ids::GroupId;
 use warren_proto::table::FieldTable;
 use warren_queue_host::queue_rpc::protocol::ConsumerStats;
@@ -63,8 +62,9 @@ impl Mirroring {
         self.check_obstacles(&queue, self.has_exclusive_consumer(&queue).await.unwrap_or(false))?;
 
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
-        let policies = policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, QueueKind::Quorum));
-        let config = policy::quorum_config(&arguments, &policies, &Config::default());
+        let policies =
+            warren_policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, QueueKind::Quorum));
+        let config = warren_policy::quorum_config(&arguments, &policies, &Config::default());
         let config = config.at_version(self.hosts.groups.newest_allowed());
         let has = |name: &&str| arguments.get(name).is_some();
 
@@ -76,7 +76,7 @@ impl Mirroring {
             config.single_active.then_some(Difference::SingleActiveConsumer),
         ];
 
-        let options = policy::quorum_options(&arguments, &policies);
+        let options = warren_policy::quorum_options(&arguments, &policies);
         let in_force =
             SETTINGS.iter().filter(|setting| setting.is_in_force.is_some_and(|test| test(&config, &options)));
         let keys = in_force.filter_map(|setting| Some(setting.key?.name));

@@ -1,7 +1,7 @@
 //! Decides what a classic queue needs next.
 
-use warren_cluster::policy::Mirrors;
 use warren_metastore::records::{Handover, Member, Queue, QueueKind};
+use warren_policy::Mirrors;
 use warren_proto::ids::{MemberUid, NodeId};
 use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;

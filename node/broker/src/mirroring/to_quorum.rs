@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use warren_cluster::metadata::WriteError;
-use warren_cluster::policy;
 use warren_env::time::Instant;
 use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind, Stored};
 use warren_proto::ids::GroupId;
@@ -103,8 +102,8 @@ impl Mirroring {
 
         // Other policies may match once the type has changed, so the settings are worked out for both types.
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
-        let policies = |kind| policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, kind));
-        let classic = policy::classic_config(&arguments, &policies(QueueKind::Classic));
+        let policies = |kind| warren_policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, kind));
+        let classic = warren_policy::classic_config(&arguments, &policies(QueueKind::Classic));
         let old = Config::mirrored(&classic);
         let before = policies(QueueKind::Classic);
         let policies = policies(QueueKind::Quorum);
@@ -112,13 +111,13 @@ impl Mirroring {
         let away = self.placer.drained_nodes();
         let serving =
             nodes.iter().filter(|node| self.queue_transport.is_up(node.id) && !away.contains(&node.id)).count();
-        let new = policy::quorum_config(&arguments, &policies, &Config::default());
+        let new = warren_policy::quorum_config(&arguments, &policies, &Config::default());
         let route = |config: &Config| config.dead_letter.clone().map(|to| (to.exchange, to.routing_key));
         let rejects_to_dlx = classic.overflow == Overflow::RejectPublishDlx;
-        let options = policy::quorum_options(&arguments, &policies);
-        let deduplication = policy::classic_deduplication(&arguments, &before);
+        let options = warren_policy::quorum_options(&arguments, &policies);
+        let deduplication = warren_policy::classic_deduplication(&arguments, &before);
 
-        let drops = |kind, policies| policy::drops_dead_letters(kind, &arguments, policies);
+        let drops = |kind, policies| warren_policy::drops_dead_letters(kind, &arguments, policies);
 
         let checks = [
             (queue.exclusive_owner.is_some(), Property("exclusive")),
@@ -139,7 +138,10 @@ impl Mirroring {
                 drops(QueueKind::Classic, &before) != drops(QueueKind::Quorum, &policies),
                 Setting("dead-letter strategy"),
             ),
-            (deduplication != policy::quorum_features(&arguments, &policies).deduplication, Setting("deduplication")),
+            (
+                deduplication != warren_policy::quorum_features(&arguments, &policies).deduplication,
+                Setting("deduplication"),
+            ),
             (
                 serving.max(queue.members.len()) < nodes.len().min(self.config.queues.initial_cluster_size),
                 Obstacle::TooFewNodes,

@@ -7,11 +7,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use warren_cluster::metadata::now_ms;
-use warren_cluster::policy::settings::{Argument, Refusal, SETTINGS, Setting, Support, Values};
-use warren_cluster::policy::{INITIAL_OFFSET_ARGUMENT, has_message_groups, locator, parse_offset};
 use warren_error::{BrokerError, Precondition};
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{Queue, QueueKind};
+use warren_policy::settings::{Argument, Refusal, SETTINGS, Setting, Support, Values};
+use warren_policy::{INITIAL_OFFSET_ARGUMENT, has_message_groups, locator, parse_offset};
 use warren_proto::table::{FieldTable, FieldValue};
 
 /// Interval between warnings about repeated declares: frameworks declare a queue with each publish.
@@ -341,7 +341,7 @@ pub(crate) fn needs_type_argument(kind: QueueKind) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use warren_cluster::policy::settings::MAX_EXPIRY;
+    use warren_policy::settings::MAX_EXPIRY;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! The holding queues of exchanges that delay or deduplicate. One is created with its exchange and deleted with it.
 
-use warren_cluster::policy::MAX_DEDUPLICATION_KEYS;
 use warren_error::{BrokerError, Precondition, Refusal};
 use warren_metastore::records::{Exchange, ExchangeKind, Hold, Queue, QueueKind};
+use warren_policy::MAX_DEDUPLICATION_KEYS;
 use warren_proto::table::{FieldTable, FieldValue};
 
 use super::exchange::check_routing_type;

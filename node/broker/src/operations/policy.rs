@@ -12,10 +12,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use serde_json::{Map, Value};
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Metadata, WriteError};
-use warren_cluster::policy::term;
 use warren_metastore::field_json;
 use warren_metastore::records::Definition;
 use warren_metastore::tree::{AbortCode, MetaError};
+use warren_policy::term;
 
 use super::Denied;
 use super::rules::MAX_NAME;

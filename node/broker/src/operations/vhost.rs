@@ -7,11 +7,11 @@ use warren_auth::PasswordHash;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{OperatorPolicy, Parameter, Permission, Policy, Unknown, User, Vhost};
+use warren_policy::{Kind, mirroring_notes, uses_mirroring};
 
 use super::policy::{LIMITS, MAX_CONNECTIONS, MAX_QUEUES, PolicySpec, SetError, VHOST_LIMITS, checked_except};
 pub use crate::config::vhost_defaults::{DefaultLimits, DefaultPolicy, DefaultUser, VhostDefaults};
 use crate::operations::admin::Accounts;
-use warren_cluster::policy::{Kind, mirroring_notes, uses_mirroring};
 
 impl DefaultPolicy {
     /// An operator policy for the virtual hosts whose names match. The virtual host in `spec` is ignored.

@@ -5,8 +5,8 @@
 
 use warren_cluster::feature_flags::Release;
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
-use warren_cluster::policy::{self, Mirrors};
 use warren_metastore::records::{MoveStage, MqttSession, Queue, QueueKind, StandbyOrigin};
+use warren_policy::Mirrors;
 
 use super::{Placer, REDUNDANT};
 use crate::mirroring::check_enabled;
@@ -32,7 +32,7 @@ impl Placer {
         let view = self.metadata.projections().peek();
         let policies =
             Some(view.vhost(&queue.vhost)?.policies()).filter(|policies| policies.with_ha_mode().next().is_some())?;
-        Mirrors::of(&policy::merged(&policies.of_queue(&queue.name, QueueKind::Classic)))
+        Mirrors::of(&warren_policy::merged(&policies.of_queue(&queue.name, QueueKind::Classic)))
     }
 
     /// Where a classic queue is to have members, if anywhere.

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use serde_json::Value;
-use warren_cluster::policy::{self, Mirrors};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Definition, MaintenanceStatus, NodeMaintenance, Queue, QueueKind, Relocation};
+use warren_policy::Mirrors;
 use warren_proto::ids::{MachineVersion, NodeId};
 use warren_proto::table::{FieldTable, FieldValue};
 
@@ -48,14 +48,14 @@ impl Placer {
     pub(crate) fn settings_of(&self, queue: &Queue) -> (FieldTable, Definition) {
         // A classic queue stores the arguments of the other types, and ignores them.
         let arguments = FieldTable::decode_bare(&queue.arguments).ok().filter(|_| queue.kind != QueueKind::Classic);
-        let policies = policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind));
+        let policies = warren_policy::merged(&self.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind));
         (arguments.unwrap_or_default(), policies)
     }
 
     /// The members that a new queue with these settings gets in a cluster that is large enough.
     pub(crate) fn asked_size(&self, kind: QueueKind, arguments: &FieldTable, policies: &Definition) -> usize {
         match kind {
-            QueueKind::Stream => policy::initial_cluster_size(arguments, policies),
+            QueueKind::Stream => warren_policy::initial_cluster_size(arguments, policies),
             QueueKind::Quorum => {
                 arguments::initial_group_size(arguments).unwrap_or(self.config.queues.initial_cluster_size)
             }

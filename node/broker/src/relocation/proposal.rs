@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use warren_cluster::policy::Mirrors;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{MoveStage, Queue, QueueKind, Relocation, ReplicaMove, Standby, Stored};
+use warren_policy::Mirrors;
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::Relocations;

@@ -7,7 +7,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use warren_cluster::policy;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{MqttSession, MqttShare, Queue, QueueKind};
@@ -200,7 +199,9 @@ impl Replicas {
         let reconciled = reconciliation.and_then(|settings| {
             let (arguments, policies) = self.placer.settings_of(queue);
             match (queue.kind, self.placer.asked_size(queue.kind, &arguments, &policies)) {
-                (QueueKind::Quorum, _) => settings.target_size.max(policy::target_group_size(&arguments, &policies)),
+                (QueueKind::Quorum, _) => {
+                    settings.target_size.max(warren_policy::target_group_size(&arguments, &policies))
+                }
                 // A stream without a declared size grows back to the target size or the next odd size after losing a
                 // member, but is not copied to every node that joins.
                 (QueueKind::Stream, ALL_NODES) => {

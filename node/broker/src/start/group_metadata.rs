@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Authority, Metadata};
-use warren_cluster::policy::QuorumSettings;
 use warren_env::time::Instant;
+use warren_policy::QuorumSettings;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 use warren_queue_host::queue::group::GroupMetadata;
 use warren_queue_host::queue::versions;

@@ -12,7 +12,6 @@ use warren_proto::table::FieldTable;
 use warren_queues::quorum::{Config, Features};
 
 use super::Metadata;
-use crate::policy;
 
 impl Metadata {
     /// A user.
@@ -95,19 +94,25 @@ impl Metadata {
         self.quorum_settings(group).map(|settings| settings.config)
     }
 
+    /// The name of the policy that protects a queue from deletion, if one does.
+    pub fn protecting_policy(&self, queue: &Queue) -> Option<String> {
+        warren_policy::protector(&self.queue_policies(&queue.vhost, &queue.name, queue.kind))
+    }
+
     /// [`quorum_config`](Self::quorum_config) together with the queue's other settings.
-    pub fn quorum_settings(&self, group: GroupId) -> Option<policy::QuorumSettings> {
+    pub fn quorum_settings(&self, group: GroupId) -> Option<warren_policy::QuorumSettings> {
         if !self.shared.current.load(Ordering::Acquire) {
             return None;
         }
         let (queue, applied) = self.queue_with_policies(group)?;
-        let mut settings = policy::QuorumSettings::new(&queue, &applied, &self.shared.queue_defaults);
+        let mut settings = warren_policy::QuorumSettings::new(&queue, &applied, &self.shared.queue_defaults);
 
         // The holding queue of a deduplicating exchange follows the exchange's policies.
         if let Some(exchange) = queue.holds_for() {
             let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
-            if matches!(policy::hold(&arguments), Some(Hold::Deduplication)) {
-                let features = policy::exchange_features(arguments, &self.exchange_policies(&queue.vhost, exchange));
+            if matches!(warren_policy::hold(&arguments), Some(Hold::Deduplication)) {
+                let features =
+                    warren_policy::exchange_features(arguments, &self.exchange_policies(&queue.vhost, exchange));
                 settings.features = Features { pause: settings.features.pause, ..features };
             }
         }
@@ -120,14 +125,17 @@ impl Metadata {
         }
         let (queue, policies) = self.queue_with_policies(group)?;
         let arguments = FieldTable::decode_bare(&queue.arguments).unwrap_or_default();
-        Some((queue, arguments, policy::merged(&policies)))
+        Some((queue, arguments, warren_policy::merged(&policies)))
     }
 
     /// [`quorum_config`](Self::quorum_config) for a stream.
     pub fn stream_config(&self, group: GroupId) -> Option<warren_proto::peer::StreamConfig> {
         let (queue, arguments, policies) = self.queue_settings(group)?;
-        let config = policy::stream_config(&arguments, &policies);
-        Some(self.quota_bytes(&queue.vhost).map_or(config, |quota| policy::stream_config_under_quota(config, quota)))
+        let config = warren_policy::stream_config(&arguments, &policies);
+        Some(
+            self.quota_bytes(&queue.vhost)
+                .map_or(config, |quota| warren_policy::stream_config_under_quota(config, quota)),
+        )
     }
 
     /// A virtual host's `max-bytes`. A negative value means none.
@@ -145,7 +153,7 @@ impl Metadata {
     /// [`quorum_config`](Self::quorum_config).
     pub fn has_own_disconnected_timeout(&self, group: GroupId) -> Option<bool> {
         let (queue, arguments, policies) = self.queue_settings(group)?;
-        Some(queue.kind == QueueKind::Quorum && policy::disconnected_timeout_ms(&arguments, &policies).is_some())
+        Some(queue.kind == QueueKind::Quorum && warren_policy::disconnected_timeout_ms(&arguments, &policies).is_some())
     }
 
     /// Whether the virtual host is a warm standby's copy, or is about to become one. It then changes only with the

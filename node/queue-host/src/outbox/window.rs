@@ -1,6 +1,6 @@
 //! How much a worker may have unconfirmed at a target, given that target's length limit.
 
-use warren_cluster::policy::QuorumSettings;
+use warren_policy::QuorumSettings;
 use warren_queues::quorum::Overflow;
 
 use super::link::BATCH;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use warren_cluster::policy::Backlog;
+use warren_policy::Backlog;
 use warren_proto::ids::GroupId;
 use warren_raft::machine::Role;
 

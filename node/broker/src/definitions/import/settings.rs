@@ -3,9 +3,9 @@
 use serde_json::{Map, Value, json};
 use warren_cluster::events::acting_user;
 use warren_cluster::metadata::WriteError;
-use warren_cluster::policy::Kind;
 use warren_metastore::records::{self, GlobalParameter, Unknown};
 use warren_metastore::tree::MetaError;
+use warren_policy::Kind;
 
 use super::{Failure, ImportError, Prepared, Rejection, Run, is_nothing, name};
 use crate::definitions::document::{self, tags};

@@ -1,9 +1,9 @@
 //! Cancelling a delayed message by its schedule id.
 
 use warren_cluster::metadata::WriteError;
-use warren_cluster::policy::has_schedule_ids;
 use warren_error::{BrokerError, Failure};
 use warren_metastore::records::QueueKind;
+use warren_policy::has_schedule_ids;
 use warren_proto::message::directives::{InvalidScheduleId, schedule_digest};
 use warren_proto::table::FieldTable;
 use warren_queue_host::queue_rpc::protocol::{QueueReply, QueueRequest};

@@ -3,9 +3,9 @@
 use serde_json::Value;
 use warren_cluster::events::Attributed;
 use warren_cluster::metadata::WriteError;
-use warren_cluster::policy::term;
 use warren_metastore::records::{Parameter, Unknown, User, Vhost};
 use warren_metastore::tree::MetaError;
+use warren_policy::term;
 
 use super::{LIMITS, MAX_CHANNELS, MAX_CONNECTIONS, MAX_QUEUES, Parameters, SetError, VHOST_LIMITS, unrecognised};
 use crate::operations::Actor;

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 use warren_cluster::events::Attributed;
-use warren_cluster::policy::{Kind, term};
 use warren_metastore::records::{GlobalParameter, Parameter};
+use warren_policy::{Kind, term};
 
 use super::limits::{VhostLimits, vhost_limits};
 use super::{OPERATOR_POLICY, POLICY, Parameters, SetError, VHOST_LIMITS, name_fault, operator_policy, value_fault};

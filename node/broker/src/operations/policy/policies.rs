@@ -3,10 +3,10 @@
 use serde_json::Value;
 use warren_cluster::events::Attributed;
 use warren_cluster::feature_flags::{Feature, FeatureDenied};
-use warren_cluster::policy::{Kind, problems, term};
 use warren_metastore::machine::Write;
 use warren_metastore::projections::ResourcePattern;
 use warren_metastore::records::{ApplyTo, OperatorPolicy, Policy, Unknown};
+use warren_policy::{Kind, problems, term};
 
 use super::{Parameters, SetError, name_fault, unrecognised, value_fault};
 use crate::operations::{Actor, Denied};
@@ -89,11 +89,11 @@ impl Parameters {
         &self,
         definition: &warren_metastore::records::Definition,
     ) -> Result<Vec<&'static str>, crate::mirroring::Disabled> {
-        if warren_cluster::policy::uses_mirroring(definition) {
+        if warren_policy::uses_mirroring(definition) {
             crate::mirroring::check_enabled(&self.flags, &self.metadata)?;
         }
         let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();
-        Ok(warren_cluster::policy::mirroring_notes(definition, &nodes))
+        Ok(warren_policy::mirroring_notes(definition, &nodes))
     }
 
     /// Removes a policy or an operator policy. The caller has authorised and planned the removal, and `guard` aborts

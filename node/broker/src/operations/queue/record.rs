@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::now_ms;
-use warren_cluster::policy::{self, LeaderLocator, Mirrors};
 use warren_metastore::projections::Policies;
 use warren_metastore::records::{Definition, Member, Queue, QueueKind, SessionOwner};
+use warren_policy::{LeaderLocator, Mirrors};
 use warren_proto::ids::{Incarnation, MemberUid, NodeId};
 use warren_proto::table::FieldTable;
 use warren_queue_host::capabilities::Capabilities;
@@ -30,7 +30,7 @@ impl Topology {
         spec: &QueueSpec,
         owner: Option<SessionOwner>,
     ) -> Queue {
-        let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
+        let policies = warren_policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
         self.place_queue((self.choose_home(kind, spec, &policies), &policies), vhost, user, kind, spec, owner)
     }
 
@@ -43,12 +43,12 @@ impl Topology {
         kind: QueueKind,
         spec: &QueueSpec,
     ) -> Queue {
-        let policies = policy::merged(&policies.of_queue(&spec.name, kind));
+        let policies = warren_policy::merged(&policies.of_queue(&spec.name, kind));
         self.place_queue((self.choose_home(kind, spec, &policies), &policies), vhost, user, kind, spec, None)
     }
 
     fn choose_home(&self, kind: QueueKind, spec: &QueueSpec, policies: &Definition) -> NodeId {
-        match policy::leader_locator(&spec.arguments, policies).unwrap_or(self.config.queues.leader_locator) {
+        match warren_policy::leader_locator(&spec.arguments, policies).unwrap_or(self.config.queues.leader_locator) {
             LeaderLocator::Balanced if !spec.exclusive => self.placer.node_to_lead(kind),
             LeaderLocator::ClientLocal
                 if Capabilities::of(kind).replicated && self.placer.drained_nodes().contains(&self.me) =>
@@ -68,7 +68,7 @@ impl Topology {
         spec: &QueueSpec,
         owner: Option<SessionOwner>,
     ) -> Queue {
-        let policies = policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
+        let policies = warren_policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
         self.place_queue((home, &policies), vhost, user, kind, spec, owner)
     }
 
@@ -136,7 +136,7 @@ impl Topology {
             queue.set_owed_size(Some(full_size));
         }
         if kind == QueueKind::Stream {
-            queue.set_initial_offset(policy::initial_offset(&spec.arguments).unwrap_or(0));
+            queue.set_initial_offset(warren_policy::initial_offset(&spec.arguments).unwrap_or(0));
         }
         queue
     }

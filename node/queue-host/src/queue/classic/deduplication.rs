@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use warren_cluster::policy;
 use warren_env::time::Instant;
 use warren_metastore::records::Queue;
 use warren_proto::message::directives::Directives;
@@ -40,8 +39,9 @@ impl ClassicQueue {
     /// Applies what the arguments in `record` and the current policies say.
     pub(super) fn configure_deduplication(self: &Arc<Self>, state: &mut State, record: &Queue) {
         let arguments = FieldTable::decode_bare(&record.arguments).unwrap_or_default();
-        let policies = policy::merged(&self.cx.metadata.queue_policies(&record.vhost, &record.name, record.kind));
-        let rules = policy::classic_deduplication(&arguments, &policies);
+        let policies =
+            warren_policy::merged(&self.cx.metadata.queue_policies(&record.vhost, &record.name, record.kind));
+        let rules = warren_policy::classic_deduplication(&arguments, &policies);
         let begins = rules.is_some() && state.machine.deduplication().is_none();
         state.machine.set_deduplication(rules);
         if !begins {

@@ -8,7 +8,6 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use warren_classic_store::{JOURNAL, Recovered, Store, StoreConfig, StoreError, StoreStats};
 use warren_cluster::clock::now_ms;
-use warren_cluster::policy;
 use warren_env::random;
 use warren_metastore::records::Queue;
 use warren_proto::ids::{GroupId, NodeId};
@@ -178,7 +177,10 @@ impl ClassicHost {
                 (Arc::clone(&queue.arguments), self.cx.metadata.queue_policies(&queue.vhost, &queue.name, queue.kind))
             }
         };
-        policy::classic_config(&FieldTable::decode_bare(&arguments).unwrap_or_default(), &policy::merged(&policies))
+        warren_policy::classic_config(
+            &FieldTable::decode_bare(&arguments).unwrap_or_default(),
+            &warren_policy::merged(&policies),
+        )
     }
 
     /// The queue was deleted: tells its sessions and deletes its messages. Its dead letters are still passed on.
@@ -282,10 +284,10 @@ impl ClassicHost {
     }
 
     /// The backlog of a queue, if it runs here.
-    pub(crate) fn backlog_counts(&self, group: GroupId) -> Option<policy::Backlog> {
+    pub(crate) fn backlog_counts(&self, group: GroupId) -> Option<warren_policy::Backlog> {
         let queue = self.get(group)?;
         let state = queue.state.lock();
-        Some(policy::Backlog::of_classic(&state.machine, state.dead_letters().0))
+        Some(warren_policy::Backlog::of_classic(&state.machine, state.dead_letters().0))
     }
 
     /// Up to `count` ready messages from `offset` on, which stay in the queue.

@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use warren_cluster::metadata::Authority;
-use warren_cluster::policy::QuorumSettings;
 use warren_env::time::Instant;
+use warren_policy::QuorumSettings;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 use warren_queues::quorum::PriorityMode;
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use warren_cluster::policy::classic_config;
 use warren_metastore::records::{self, Definition, Handover, QueueKind};
+use warren_policy::classic_config;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference, SessionRef};
 use warren_proto::table::{FieldTable, FieldValue};

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use warren_cluster::policy;
 use warren_memory::key_budget::KeyCharge;
 use warren_metastore::records::{Definition, Hold};
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
@@ -57,10 +56,10 @@ impl Declared {
     fn of_quorum_queue(arguments: &FieldTable, priority_mode: PriorityMode) -> Self {
         Declared {
             priority_mode,
-            hold: policy::hold(arguments),
-            has_groups: policy::has_message_groups(arguments),
-            features: policy::quorum_features(arguments, &Definition::new()),
-            options: policy::quorum_options(arguments, &Definition::new()),
+            hold: warren_policy::hold(arguments),
+            has_groups: warren_policy::has_message_groups(arguments),
+            features: warren_policy::quorum_features(arguments, &Definition::new()),
+            options: warren_policy::quorum_options(arguments, &Definition::new()),
         }
     }
 }
@@ -68,7 +67,7 @@ impl Declared {
 impl Replica {
     pub fn new(context: Arc<GroupContext>, arguments: &FieldTable) -> Self {
         let mirror = MirrorState::of(arguments).map(Box::new);
-        let priority_mode = policy::priority_mode(arguments).unwrap_or(context.default_priority_mode);
+        let priority_mode = warren_policy::priority_mode(arguments).unwrap_or(context.default_priority_mode);
         let declared = match mirror {
             // A mirrored queue uses the priority mode only after a conversion to a quorum queue.
             Some(_) => Declared { priority_mode, ..Declared::default() },
@@ -79,7 +78,7 @@ impl Replica {
             keys: context.sessions.budget().deduplication.charge(),
             context,
             declared,
-            queue: Queue::new(policy::founding_config(arguments)),
+            queue: Queue::new(warren_policy::founding_config(arguments)),
             fx: Effects::new(),
             urgent: Vec::new(),
             pins: Pins::default(),

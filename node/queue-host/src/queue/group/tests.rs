@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_cluster::metadata::Authority;
-use warren_cluster::policy::QuorumSettings;
+use warren_policy::QuorumSettings;
 use warren_proto::batch::Batch;
 use warren_proto::ids::{GroupId, Reference, SessionRef};
 use warren_queues::quorum::{Command, Config, Decoder, Encoder, SUPPORTED};

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use warren_cluster::metadata::Metadata;
-use warren_cluster::policy::QuorumSettings;
 use warren_error::CommitRefusal;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
+use warren_policy::QuorumSettings;
 use warren_proto::ids::GroupId;
 use warren_queues::quorum::Config;
 use warren_raft::meter::{Charge, Meter};

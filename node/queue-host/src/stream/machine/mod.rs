@@ -12,8 +12,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_cluster::policy::stream_config;
 use warren_metastore::records::{self, Definition};
+use warren_policy::stream_config;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, SessionRef};
 use warren_proto::peer::StreamConfig;

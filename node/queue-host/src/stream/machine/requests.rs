@@ -122,8 +122,8 @@ impl StreamMachine {
     }
 
     /// What retention would delete first.
-    pub fn oldest_segment(&self) -> warren_cluster::policy::OldestSegment {
-        use warren_cluster::policy::OldestSegment;
+    pub fn oldest_segment(&self) -> warren_policy::OldestSegment {
+        use warren_policy::OldestSegment;
         match self.stream.segments().as_slice() {
             [] | [_] => OldestSegment::Open,
             [oldest, ..] => OldestSegment::Closed {

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
-use warren_cluster::policy::Kind;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::{Applied, Policies, QueueTarget, VhostView, View};
 use warren_metastore::records::{OperatorPolicy, Policy, QueueKind};
 use warren_metastore::tree::Tree;
+use warren_policy::Kind;
 
 use super::{Failure, ImportError, Rejection, Run, named_parameter};
 use crate::Broker;

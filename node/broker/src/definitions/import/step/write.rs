@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use warren_cluster::metadata::{Metadata, WriteError};
-use warren_cluster::policy::Kind;
 use warren_metastore::machine::{MAX_COMMAND, Write};
 use warren_metastore::projections::View;
 use warren_metastore::records::{OperatorPolicy, Policy};
 use warren_metastore::tree::MAX_OPS;
+use warren_policy::Kind;
 
 use super::{Staged, Step, split_by_effect};
 use crate::Broker;

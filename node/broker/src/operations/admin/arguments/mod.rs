@@ -31,7 +31,7 @@ pub use crate::changes::Mode;
 pub(crate) use plan::MAX_FORMER_SETS;
 pub use plan::{ArgumentChange, Override, Plan, Refusal};
 use plan::{check_state, table};
-pub use warren_cluster::policy::Risk;
+pub use warren_policy::Risk;
 
 /// How long an operation waits for current metadata. It outlasts an election.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(10);

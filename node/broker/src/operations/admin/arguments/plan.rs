@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::Value;
-use warren_cluster::policy::settings::Setting;
-use warren_cluster::policy::{ATOMIC_COMMIT_KEY, EffectiveSettings, Risk, protector};
 use warren_metastore::field_json;
 use warren_metastore::projections::Applied;
 use warren_metastore::records::{Conversion, MqttSession, MqttShare, Queue, QueueKind, Stored};
+use warren_policy::settings::Setting;
+use warren_policy::{ATOMIC_COMMIT_KEY, EffectiveSettings, Risk, protector};
 use warren_proto::table::{FieldTable, FieldValue};
 
 use super::Mode;
@@ -185,7 +185,7 @@ fn find_override(change: &ArgumentChange, settings: &EffectiveSettings, policies
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use warren_cluster::policy::{Backlog, Cost, DeadLetterRoute};
+    use warren_policy::{Backlog, Cost, DeadLetterRoute};
     use warren_proto::ids::Reference;
 
     use super::*;

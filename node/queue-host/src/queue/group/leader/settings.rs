@@ -3,8 +3,8 @@
 //! All members therefore switch at the same message, whatever their own metadata says.
 
 use warren_cluster::metadata::Authority;
-use warren_cluster::policy::QuorumSettings;
 use warren_metastore::records::QueueKind;
+use warren_policy::QuorumSettings;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, MachineVersion, Reference};
 use warren_queues::quorum::{

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use warren_cluster::feature_flags::Release;
-use warren_cluster::policy;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::table::FieldTable;
@@ -28,8 +27,8 @@ const MAX_ADVANCE: Duration = Duration::from_secs(60);
 /// The timeout of the queue's consumers that have set none of their own.
 pub(super) fn queue_timeout(router: &QueueRouter, queue: &QueueTarget) -> Duration {
     let arguments = FieldTable::decode_bare(&queue.record().arguments).unwrap_or_default();
-    let policies = policy::merged(&router.metadata().queue_policies(&queue.vhost, &queue.name, queue.kind));
-    let of_queue = policy::classic_config(&arguments, &policies).consumer_timeout_ms;
+    let policies = warren_policy::merged(&router.metadata().queue_policies(&queue.vhost, &queue.name, queue.kind));
+    let of_queue = warren_policy::classic_config(&arguments, &policies).consumer_timeout_ms;
     of_queue.or(router.settings.consumer_timeout_ms).map_or(Duration::MAX, Duration::from_millis)
 }
 

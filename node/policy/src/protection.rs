@@ -2,9 +2,7 @@
 
 use serde_json::Value;
 use warren_metastore::projections::Applied;
-use warren_metastore::records::{Definition, Queue};
-
-use crate::metadata::Metadata;
+use warren_metastore::records::Definition;
 
 /// The policy key.
 pub const PROTECTION_KEY: &str = "protected-from-deletion";
@@ -19,11 +17,4 @@ pub fn protector(applied: &Applied) -> Option<String> {
     let mut policies = applied.operator_policy.iter().chain(&applied.policy);
     let decisive = policies.find(|policy| policy.definition.contains_key(PROTECTION_KEY))?;
     protects(&decisive.definition).then(|| decisive.name.to_string())
-}
-
-impl Metadata {
-    /// The name of the policy that protects a queue from deletion, if one does.
-    pub fn protecting_policy(&self, queue: &Queue) -> Option<String> {
-        protector(&self.queue_policies(&queue.vhost, &queue.name, queue.kind))
-    }
 }

@@ -11,7 +11,7 @@ use super::Values::{Age, Any, AtLeast, Between, Boolean, Locator, Name, Offset, 
 use super::argument::argument;
 use super::key::key;
 use super::{Argument, Key, Precedence, Setting, Target, Values};
-use crate::policy::{ATOMIC_COMMIT_KEY, INITIAL_OFFSET_ARGUMENT, MAX_DEDUPLICATION_KEYS, MAX_OPTION, PROTECTION_KEY};
+use crate::{ATOMIC_COMMIT_KEY, INITIAL_OFFSET_ARGUMENT, MAX_DEDUPLICATION_KEYS, MAX_OPTION, PROTECTION_KEY};
 
 /// The longest time that an argument may give a message or a queue, in ms: ten years.
 pub const MAX_EXPIRY: i64 = 315_360_000_000;

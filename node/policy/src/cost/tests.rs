@@ -3,7 +3,7 @@ use warren_metastore::records::QueueKind::{Classic, Quorum, Stream};
 
 use super::DeadLetterRoute::{Nowhere, Open, Uncertain};
 use super::*;
-use crate::policy::change::tests::settings;
+use crate::change::tests::settings;
 
 fn backlog() -> Backlog {
     Backlog { messages: 100, bytes: 1000, ..Backlog::default() }

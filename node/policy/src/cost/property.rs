@@ -18,8 +18,8 @@ use warren_queues::quorum::{Attributes, Command, Config, Effects, Enqueue, LATES
 use warren_queues::{ConsumerId, ConsumerKey, MsgIds, StoredMessage, classic, quorum};
 
 use super::{Backlog, Cost, DeadLetterRoute};
-use crate::policy::change::tests::queue;
-use crate::policy::{EffectiveSettings, QuorumSettings, classic_config, merged};
+use crate::change::tests::queue;
+use crate::{EffectiveSettings, QuorumSettings, classic_config, merged};
 
 /// The dead-letter exchanges that lead to a queue without limits. Any other leads nowhere.
 const BOUND: [&str; 2] = ["bound", "also-bound"];
