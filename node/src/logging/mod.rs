@@ -38,6 +38,7 @@ const CATEGORIES: &[(&str, &[&str])] = &[
             "warren_queue_host::evictions",
             "warren_queue_host::mqtt",
             "warren_queue_host::queue",
+            "warren_queue_host::stream::machine",
             "warren_broker::queue",
             "warren_queues",
         ],
