@@ -35,9 +35,9 @@ use warren_raft::transport::Transport;
 
 use crate::config::NodeConfig;
 use crate::operations::Topology;
-use crate::placement::model::hosts;
-use crate::placement::new_group;
-use crate::replicas::AT_ONCE;
+use crate::replication::placement::model::hosts;
+use crate::replication::placement::new_group;
+use crate::replication::replicas::AT_ONCE;
 
 /// The call that succeeds only on a node that votes for its own removal.
 pub(crate) const VOTING: Method<(), bool> = Method::new("cluster.voting", Codec::EMPTY, Codec::JSON);

@@ -22,8 +22,8 @@ use warren_raft::machine::Role;
 use warren_raft::runtime::Host;
 
 use crate::config::NodeConfig;
-use crate::placement::Placer;
-use crate::replicas::TRANSFER_TIME;
+use crate::replication::placement::Placer;
+use crate::replication::replicas::TRANSFER_TIME;
 
 /// The most leadership transfers that run at a time.
 const TRANSFERS_AT_ONCE: usize = 8;

@@ -46,7 +46,7 @@ use crate::access::{Access, Principal};
 use crate::config::NodeConfig;
 use crate::connections::Connections;
 use crate::operations::admin::Accounts;
-use crate::placement::Placer;
+use crate::replication::placement::Placer;
 
 pub use actor::{Actor, Denied};
 pub use binding::BindingSpec;

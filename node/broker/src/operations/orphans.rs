@@ -18,7 +18,7 @@ use warren_proto::ids::GroupId;
 
 use super::seal::Seals;
 use crate::operations::Topology;
-use crate::replicas::AT_ONCE;
+use crate::replication::replicas::AT_ONCE;
 
 /// Interval between scans.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -18,10 +18,11 @@ use super::queues::QueueReports;
 use super::{peers, stores};
 use crate::node::Broker;
 use crate::operations::{expiry, orphans};
-use crate::queue_supervisor::{self, QueueChange};
-use crate::relocation::coordinator;
-use crate::replicas::regrowth;
-use crate::{forget, maintenance, mirroring, quota, repair, sampler};
+use crate::replication::queue_supervisor::{self, QueueChange};
+use crate::replication::relocation::coordinator;
+use crate::replication::replicas::regrowth;
+use crate::replication::{mirroring, repair};
+use crate::{forget, maintenance, quota, sampler};
 
 /// Wraps a task's receiver so that it survives a restart of the task.
 fn inbox<R>(receiver: R) -> Arc<Mutex<R>> {

@@ -23,7 +23,7 @@ use warren_raft::storage::{self, Database, StoreConfig};
 use super::membership::is_alone;
 use crate::config::NodeConfig;
 use crate::node::Broker;
-use crate::repair::Repairs;
+use crate::replication::repair::Repairs;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 

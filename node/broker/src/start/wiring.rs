@@ -27,19 +27,19 @@ use crate::connections::Connections;
 use crate::forget::NodeRemoval;
 use crate::limits::ConnectionLimits;
 use crate::maintenance::Maintenance;
-use crate::mirroring::Mirroring;
 use crate::node::Broker;
 use crate::operations::Topology;
 use crate::operations::admin::Accounts;
 use crate::operations::legacy::Legacy;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
-use crate::placement::Placer;
-use crate::queue_supervisor::QueueSupervisor;
 use crate::quota::Quotas;
-use crate::relocation::Relocations;
-use crate::repair::Repairs;
-use crate::replicas::Replicas;
+use crate::replication::mirroring::Mirroring;
+use crate::replication::placement::Placer;
+use crate::replication::queue_supervisor::QueueSupervisor;
+use crate::replication::relocation::Relocations;
+use crate::replication::repair::Repairs;
+use crate::replication::replicas::Replicas;
 use crate::uri_cipher::UriCipher;
 
 impl Boot {

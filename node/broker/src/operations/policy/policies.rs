@@ -88,9 +88,9 @@ impl Parameters {
     pub fn check_mirroring(
         &self,
         definition: &warren_metastore::records::Definition,
-    ) -> Result<Vec<&'static str>, crate::mirroring::Disabled> {
+    ) -> Result<Vec<&'static str>, crate::replication::mirroring::Disabled> {
         if warren_policy::uses_mirroring(definition) {
-            crate::mirroring::check_enabled(&self.flags, &self.metadata)?;
+            crate::replication::mirroring::check_enabled(&self.flags, &self.metadata)?;
         }
         let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();
         Ok(warren_policy::mirroring_notes(definition, &nodes))

@@ -16,9 +16,9 @@ use warren_queues::quorum::OLDEST_SERVED;
 use super::QueueSpec;
 use crate::operations::Topology;
 use crate::operations::exchange::bare;
-use crate::placement::model::ALL_NODES;
-use crate::placement::planner::Zones;
-use crate::placement::{new_group, takes_default_replicas};
+use crate::replication::placement::model::ALL_NODES;
+use crate::replication::placement::planner::Zones;
+use crate::replication::placement::{new_group, takes_default_replicas};
 
 impl Topology {
     /// The record of a new queue, with the nodes that it is to live on.

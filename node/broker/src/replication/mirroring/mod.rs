@@ -43,8 +43,8 @@ use warren_raft::runtime::Host;
 use self::admission::{Admission, Admissions};
 use self::plan::Step;
 use crate::config::NodeConfig;
-use crate::placement::{Placer, is_moving};
-use crate::replicas::{InitialRole, MemberError, Replicas, Safety};
+use crate::replication::placement::{Placer, is_moving};
+use crate::replication::replicas::{InitialRole, MemberError, Replicas, Safety};
 
 pub use differences::Difference;
 pub use to_quorum::{ConvertError, Obstacle};

@@ -17,8 +17,8 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use super::memory::Extent;
 use super::{Mirroring, SCAN_INTERVAL};
-use crate::placement::REDUNDANT;
-use crate::placement::planner::State;
+use crate::replication::placement::REDUNDANT;
+use crate::replication::placement::planner::State;
 
 const ROOM: Method<(), Report> = Method::new("placement/room", Codec::EMPTY, Codec::JSON);
 const ROOM_TIMEOUT: Duration = Duration::from_secs(5);

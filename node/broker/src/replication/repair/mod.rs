@@ -26,7 +26,7 @@ use warren_raft::storage::{Damage, Database};
 use warren_raft::transport::Transport;
 
 use crate::node::Broker;
-use crate::queue_supervisor::QueueChange;
+use crate::replication::queue_supervisor::QueueChange;
 pub use scrub::{ScrubError, Scrubbed};
 use suspects::Suspects;
 

@@ -11,7 +11,7 @@ use warren_metastore::records::{Queue, Stored};
 use warren_raft::machine::Role;
 
 use super::{Mirroring, SCAN_INTERVAL};
-use crate::placement::takes_default_replicas;
+use crate::replication::placement::takes_default_replicas;
 
 /// An allowance for the bytes of a record beyond its names and arguments.
 const RECORD_BYTES: usize = 256;

@@ -10,8 +10,8 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use super::Relocations;
 use super::survey::Survey;
-use crate::placement::model::hosts;
-use crate::placement::planner::{self, Goal, Group, Node, Shortage, State};
+use crate::replication::placement::model::hosts;
+use crate::replication::placement::planner::{self, Goal, Group, Node, Shortage, State};
 
 /// Why a queue cannot leave a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -288,7 +288,7 @@ impl Relocations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::relocation::survey::Report;
+    use crate::replication::relocation::survey::Report;
 
     #[test]
     fn a_node_that_is_up_without_a_report_is_awaited() {

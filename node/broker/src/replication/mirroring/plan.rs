@@ -7,7 +7,7 @@ use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
 
 use super::Mirroring;
-use crate::placement::is_moving;
+use crate::replication::placement::is_moving;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {

@@ -7,7 +7,7 @@ use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::NodeId;
 
 use super::{AT_ONCE, Placement, Replicas};
-use crate::placement::planner::{Leadership, spread_leaders};
+use crate::replication::placement::planner::{Leadership, spread_leaders};
 
 /// Leadership transfers under way. Each pauses its queue briefly.
 const MAX_TRANSFERS: usize = 8;

@@ -6,7 +6,7 @@ use warren_proto::ids::{GroupId, MemberUid};
 use warren_raft::log_store::MemberRole;
 
 use super::QueueSupervisor;
-use crate::replicas::{AT_ONCE, InitialRole};
+use crate::replication::replicas::{AT_ONCE, InitialRole};
 
 impl QueueSupervisor {
     /// Replaces this node's members whose data is lost or corrupt, and repeats the addition of those that their groups

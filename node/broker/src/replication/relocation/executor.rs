@@ -3,7 +3,7 @@
 //! Each step can be repeated, from any node. Two nodes may work on one move for a moment, so the choice between
 //! finishing and undoing it is a conditional write of the queue's record, and only then is a member removed.
 //!
-//! An unreplicated classic queue takes the same steps. [Mirroring](crate::mirroring) keeps it in a group of its own for
+//! An unreplicated classic queue takes the same steps. [Mirroring](crate::replication::mirroring) keeps it in a group of its own for
 //! as long as its record has a move, and hands it to the store of its new node afterwards.
 
 use std::time::Duration;
@@ -17,11 +17,11 @@ use warren_proto::ids::{GroupId, MemberUid, NodeId};
 
 use super::Relocations;
 use super::proposal::{Obstacle, PlannedMove, Proposal};
-use crate::placement::model::hosts;
-use crate::placement::new_group;
-use crate::placement::planner::{self, Goal};
-use crate::replicas::orders::Order;
-use crate::replicas::{ADD_TIME, InitialRole, MemberError, Safety, TRANSFER_TIME};
+use crate::replication::placement::model::hosts;
+use crate::replication::placement::new_group;
+use crate::replication::placement::planner::{self, Goal};
+use crate::replication::replicas::orders::Order;
+use crate::replication::replicas::{ADD_TIME, InitialRole, MemberError, Safety, TRANSFER_TIME};
 
 /// The pause between two looks at a move is a tenth of its age, within these bounds.
 const MIN_POLL: Duration = Duration::from_millis(20);

@@ -28,9 +28,9 @@ use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
 
-use crate::mirroring::Mirroring;
-use crate::placement::Placer;
-use crate::replicas::Replicas;
+use crate::replication::mirroring::Mirroring;
+use crate::replication::placement::Placer;
+use crate::replication::replicas::Replicas;
 
 pub use commands::RelocationError;
 pub use proposal::{Obstacle, PlannedMove, Proposal};

@@ -9,7 +9,7 @@ use warren_metastore::records::{MoveStage, MqttSession, Queue, QueueKind, Standb
 use warren_policy::Mirrors;
 
 use super::{Placer, REDUNDANT};
-use crate::mirroring::check_enabled;
+use crate::replication::mirroring::check_enabled;
 
 /// Whether the executor of a move decides on the queue's members.
 pub(crate) fn is_moving(queue: &Queue) -> bool {

@@ -13,7 +13,7 @@ use warren_proto::ids::{GroupId, MemberUid};
 use warren_raft::runtime::HostError;
 
 use super::QueueSupervisor;
-use crate::replicas::{MemberError, Safety};
+use crate::replication::replicas::{MemberError, Safety};
 
 /// A copy must leave this much disk space free, above the limit of the disk alarm.
 const ROOM: u64 = 256 << 20;

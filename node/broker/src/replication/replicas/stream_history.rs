@@ -15,7 +15,7 @@ use warren_raft::majority::{Fitness, NoMajority};
 
 use super::orders::Refused;
 use super::{MemberError, REMOVE_TIME, Safety};
-use crate::replicas::Replicas;
+use crate::replication::replicas::Replicas;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(200);
 

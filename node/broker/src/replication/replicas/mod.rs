@@ -34,8 +34,8 @@ use warren_raft::transport::Transport;
 
 use crate::config::NodeConfig;
 use crate::operations::legacy::Legacy;
-use crate::placement::Placer;
-use crate::replicas::orders::{ChangeLocks, Order};
+use crate::replication::placement::Placer;
+use crate::replication::replicas::orders::{ChangeLocks, Order};
 
 pub use leaders::LedQueue;
 

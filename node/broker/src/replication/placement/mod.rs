@@ -1,7 +1,7 @@
 //! Where replicas and leaders belong.
 //!
 //! The [`planner`] makes every choice of a node, from the `model` of the cluster. Declares, mirroring and growth ask it
-//! through the `choices` of the [`Placer`], and the metadata's leader through `voters`. A [relocation](crate::relocation)
+//! through the `choices` of the [`Placer`], and the metadata's leader through `voters`. A [relocation](crate::replication::relocation)
 //! adds a survey of sizes and free space.
 
 mod choices;

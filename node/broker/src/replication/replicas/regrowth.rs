@@ -17,10 +17,10 @@ use warren_raft::machine::Role;
 
 use crate::config::Reconciliation;
 use crate::operations::arguments;
-use crate::placement::REDUNDANT;
-use crate::placement::model::ALL_NODES;
-use crate::placement::planner::Node;
-use crate::replicas::{InitialRole, MemberError, Replicas, Safety};
+use crate::replication::placement::REDUNDANT;
+use crate::replication::placement::model::ALL_NODES;
+use crate::replication::placement::planner::Node;
+use crate::replication::replicas::{InitialRole, MemberError, Replicas, Safety};
 
 /// The most queues whose members one round changes.
 const MAX_CHANGES: usize = 256;

@@ -19,10 +19,10 @@ use super::proposal::{PlannedMove, Proposal, describe};
 use super::survey::Survey;
 use super::window::Window;
 use crate::node::Broker;
-use crate::placement::REDUNDANT;
-use crate::placement::model::hosts;
-use crate::placement::planner::Move;
-use crate::replicas::{LedQueue, MemberError};
+use crate::replication::placement::REDUNDANT;
+use crate::replication::placement::model::hosts;
+use crate::replication::placement::planner::Move;
+use crate::replication::replicas::{LedQueue, MemberError};
 
 /// Rounds of transfers after which a rebalance leaves the rest to the return of leaders.
 const MAX_LEADER_ROUNDS: u32 = 5;

@@ -12,7 +12,7 @@ use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
 use super::Relocations;
-use crate::placement::model::hosts;
+use crate::replication::placement::model::hosts;
 
 /// The peer call that is answered with the pages of a [`Report`].
 const REPORT: Method<(), Report> = Method::new("placement/report", Codec::EMPTY, Codec::JSON);

@@ -24,8 +24,8 @@ use warren_queue_host::queue::quarantine::Quarantine;
 use warren_raft::runtime::Host;
 
 use crate::config::NodeConfig;
-use crate::replicas::Replicas;
-use crate::replicas::reconcile::SeenDifferences;
+use crate::replication::replicas::Replicas;
+use crate::replication::replicas::reconcile::SeenDifferences;
 
 /// How often everything is compared.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
