@@ -16,6 +16,7 @@ pub mod browse;
 pub mod changes;
 mod config;
 pub mod connections;
+mod decommission;
 pub mod definitions;
 mod definitions_document;
 mod eviction;

@@ -42,7 +42,7 @@ use crate::replication::mirroring::Mirroring;
 use crate::replication::placement::Placer;
 use crate::replication::queue_supervisor::QueueSupervisor;
 use crate::replication::relocation::Relocations;
-use crate::replication::repair::Repairs;
+use crate::replication::repair::{self, Repairs, ScrubError, Scrubbed};
 use crate::replication::replicas::Replicas;
 use warren_cluster::tasks::Tasks;
 pub use warren_policy::LeaderLocator;
@@ -173,6 +173,12 @@ impl Broker {
     /// Mends the damaged entries of this node's replicas.
     pub fn repairs(&self) -> &Repairs {
         &self.repairs
+    }
+
+    /// Scrubs this node's replicas of some queues now. See [`Repairs::scrub`].
+    #[warren_env::boxed]
+    pub async fn scrub(&self, groups: &[GroupId]) -> Vec<(GroupId, Result<Scrubbed, ScrubError>)> {
+        self.repairs.scrub(&repair::Context::new(&self.hosts, &self.transport), groups).await
     }
 
     /// Declares, binds and deletes queues, streams and exchanges.

@@ -109,6 +109,11 @@ fn delayed_retry(sources: &Sources<'_>) -> Option<DelayedRetry> {
     Some(DelayedRetry { on, min_ms, max_ms })
 }
 
+/// How many members a quorum queue's arguments ask for.
+pub fn initial_group_size(arguments: &FieldTable) -> Option<usize> {
+    arguments.get("x-quorum-initial-group-size")?.as_int().and_then(|size| usize::try_from(size).ok())
+}
+
 /// The members that a quorum queue is to have.
 pub fn target_group_size(arguments: &FieldTable, policies: &Definition) -> Option<usize> {
     let size = Sources { kind: QueueKind::Quorum, arguments, policies }.number("target-group-size")?;

@@ -20,8 +20,8 @@ mod stream;
 pub use change::{EffectiveSettings, SettingChange};
 pub use cost::{Backlog, Cost, DeadLetterRoute, Loss, OldestSegment, Risk};
 pub use effective::{
-    classic_config, disconnected_timeout_ms, drops_dead_letters, founding_config, leader_locator, locator,
-    quorum_config, target_group_size,
+    classic_config, disconnected_timeout_ms, drops_dead_letters, founding_config, initial_group_size, leader_locator,
+    locator, quorum_config, target_group_size,
 };
 pub use features::{
     MAX_DEDUPLICATION_KEYS, classic_deduplication, exchange_features, has_message_groups, hold, quorum_features,

@@ -20,9 +20,11 @@ use warren_cluster::alarms::AlarmSettings;
 use warren_cluster::feature_flags::FlagSettings;
 use warren_cluster::membership::formation::Peer;
 
+use crate::replication::ReplicationConfig;
+
 pub use defaults::{DEFAULT_PASSWORD, Defaults};
 pub use metadata::MetadataSettings;
-pub use queues::{QueueSettings, Reconciliation};
+pub use queues::QueueSettings;
 
 /// Limits on what clients may create; `None` is no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -130,4 +132,20 @@ pub struct NodeConfig {
     pub max_connections: Option<usize>,
     /// The thresholds of the memory and disk alarms.
     pub alarms: AlarmSettings,
+}
+
+impl NodeConfig {
+    /// The settings that concern replicas.
+    pub(crate) fn replication(&self) -> ReplicationConfig {
+        ReplicationConfig {
+            name: self.name.clone(),
+            queues_data: self.queues_data.clone(),
+            target_cluster_size: self.target_cluster_size,
+            disabled_queue_types: self.disabled_queue_types.clone(),
+            initial_cluster_size: self.queues.initial_cluster_size,
+            classic_replicas: self.queues.classic_replicas,
+            member_placement_tag: self.queues.member_placement_tag.clone(),
+            reconciliation: self.queues.reconciliation.clone(),
+        }
+    }
 }

@@ -6,6 +6,7 @@ use warren_metastore::records::QueueKind;
 use warren_policy::LeaderLocator;
 use warren_proto::ids::MachineVersion;
 
+use crate::replication::Reconciliation;
 use crate::{MACHINE_VERSIONS, PriorityMode};
 
 /// What holds for a queue unless its arguments or a policy say otherwise.
@@ -81,34 +82,6 @@ impl Default for QueueSettings {
             dead_letter_prefetch: 32,
             dead_letter_retry: Duration::from_secs(180),
             unroutable_limit: None,
-        }
-    }
-}
-
-/// Continuous membership reconciliation (`quorum_queue.continuous_membership_reconciliation`).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reconciliation {
-    /// Whether reconciliation runs.
-    pub enabled: bool,
-    /// The number of members that every quorum queue should have. A higher `x-quorum-target-group-size` or
-    /// `target-group-size` of a queue overrides it.
-    pub target_size: Option<usize>,
-    /// Whether members on nodes that left the cluster are removed.
-    pub auto_remove: bool,
-    /// Time between two rounds.
-    pub interval: Duration,
-    /// Delay of the round that a change triggers, such as a new node or queue.
-    pub trigger_interval: Duration,
-}
-
-impl Default for Reconciliation {
-    fn default() -> Self {
-        Reconciliation {
-            enabled: false,
-            target_size: None,
-            auto_remove: false,
-            interval: Duration::from_secs(3600),
-            trigger_interval: Duration::from_secs(10),
         }
     }
 }

@@ -184,15 +184,6 @@ pub(super) fn warn(kind: QueueKind, arguments: &FieldTable, queue: Named<'_>) {
     }
 }
 
-/// How many members a quorum queue's arguments ask for.
-pub(crate) fn initial_group_size(arguments: &FieldTable) -> Option<usize> {
-    size(arguments, "x-quorum-initial-group-size")
-}
-
-fn size(arguments: &FieldTable, name: &str) -> Option<usize> {
-    arguments.get(name)?.as_int().and_then(|n| usize::try_from(n).ok())
-}
-
 /// Compares the arguments that the queue's type knows with those that it was declared with.
 pub(super) fn equivalent(
     kind: QueueKind,

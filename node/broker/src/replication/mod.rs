@@ -7,9 +7,12 @@
 //! 5. [`mirroring`] hands classic queues between the classic store and a Raft group.
 //! 6. [`relocation`] plans and executes the moves of a rebalance or decommission.
 
+mod config;
 pub mod mirroring;
 pub mod placement;
 pub mod queue_supervisor;
 pub mod relocation;
 pub mod repair;
 pub mod replicas;
+
+pub use config::{Reconciliation, ReplicationConfig};

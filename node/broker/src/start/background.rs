@@ -19,7 +19,6 @@ use super::{peers, stores};
 use crate::node::Broker;
 use crate::operations::{expiry, orphans};
 use crate::replication::queue_supervisor::{self, QueueChange};
-use crate::replication::relocation::coordinator;
 use crate::replication::replicas::regrowth;
 use crate::replication::{mirroring, repair};
 use crate::{forget, maintenance, quota, sampler};
@@ -72,7 +71,7 @@ pub(super) fn spawn(
             queue_supervisor::run(supervisor, &mut *changes.lock().await).await;
         },
     );
-    let state = (Arc::clone(&broker.repairs), repair::Context::of(broker));
+    let state = (Arc::clone(&broker.repairs), repair::Context::new(&broker.hosts, &broker.transport));
     tasks.spawn("log repair", state.clone(), |(repairs, cx)| repairs.run(cx));
     if let Some(rate) = NonZeroU64::new(broker.config.scrub_rate) {
         tasks.spawn("scrubber", state, move |(repairs, cx)| repairs.keep_scrubbing(cx, rate));
@@ -83,7 +82,7 @@ pub(super) fn spawn(
 
     tasks.spawn("evictions", Arc::downgrade(broker), crate::eviction::run);
     tasks.spawn("membership reconciliation", Arc::downgrade(&broker.replicas), regrowth::run);
-    tasks.spawn("relocation", Arc::downgrade(broker), coordinator::run);
+    tasks.spawn("relocation", Arc::downgrade(broker), crate::decommission::run);
     let requests = Arc::new(mirroring::Requests::default());
     broker.metadata.observe(requests.clone());
     tasks.spawn("mirroring", (Arc::downgrade(&broker.mirroring), requests), |(mirroring, requests)| {

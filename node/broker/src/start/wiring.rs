@@ -135,11 +135,16 @@ impl Shared {
         let legacy = self.legacy();
 
         let Shared { hosts, config, flags, transport, router, alarms, .. } = &self;
-        let placer = Arc::new(Placer::new(hosts, config, flags));
+        let replication = &Arc::new(config.replication());
+        let placer = Arc::new(Placer::new(hosts, replication, flags));
         let maintenance = self.maintenance(&placer);
-        let replicas = Arc::new(Replicas::new(hosts, config, transport, router, &placer, &legacy));
-        let supervisor = Arc::new(QueueSupervisor::new(hosts, config, alarms, &quarantine, &replicas));
-        let mirroring = Arc::new(Mirroring::new(hosts, config, router, alarms, &quarantine, &placer, &replicas));
+        let may_have_diverged = {
+            let legacy = Arc::clone(&legacy);
+            move || !legacy.nodes_out_of_sync().is_empty()
+        };
+        let replicas = Arc::new(Replicas::new(hosts, replication, transport, router, &placer, may_have_diverged));
+        let supervisor = Arc::new(QueueSupervisor::new(hosts, replication, alarms, &quarantine, &replicas));
+        let mirroring = Arc::new(Mirroring::new(hosts, replication, router, alarms, &quarantine, &placer, &replicas));
         let relocations = Arc::new(Relocations::new(hosts, transport, router, alarms, &placer, &replicas, &mirroring));
         let topology = self.topology(&access, &accounts, &placer);
         let spools = self.spools();

@@ -6,6 +6,7 @@ pub mod contacts;
 pub mod discovery;
 pub mod dns;
 pub mod fence;
+mod forget_error;
 pub mod formation;
 pub mod hello;
 pub mod identity_file;
@@ -16,4 +17,5 @@ pub mod reset_or_join;
 pub mod standalone;
 pub mod voters;
 
+pub use forget_error::ForgetError;
 pub use local_member::{LocalMember, known_peers};

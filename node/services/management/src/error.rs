@@ -3,7 +3,7 @@
 use warren_broker::BrokerError;
 use warren_broker::changes::Refusal;
 use warren_broker::error::Unavailable;
-use warren_broker::forget::ForgetError;
+use warren_broker::membership::ForgetError;
 use warren_broker::membership::join::JoinError;
 use warren_broker::metadata::WriteError;
 use warren_broker::operations::admin::AdminError;

@@ -40,7 +40,7 @@ impl Mirroring {
             return Ok(());
         }
 
-        let replicas = self.config.queues.classic_replicas;
+        let replicas = self.config.classic_replicas;
         let store = |(index, stored): (usize, &Arc<Stored<Queue>>)| {
             let mut queue = stored.record.clone();
             queue.set_default_replicas(replicas);

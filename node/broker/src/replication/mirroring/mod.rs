@@ -42,7 +42,7 @@ use warren_raft::runtime::Host;
 
 use self::admission::{Admission, Admissions};
 use self::plan::Step;
-use crate::config::NodeConfig;
+use crate::replication::ReplicationConfig;
 use crate::replication::placement::{Placer, is_moving};
 use crate::replication::replicas::{InitialRole, MemberError, Replicas, Safety};
 
@@ -206,7 +206,7 @@ pub struct Mirroring {
     queues: Host<GroupMachine>,
     classic: Arc<ClassicHost>,
     hosts: Arc<QueueHosts>,
-    config: Arc<NodeConfig>,
+    config: Arc<ReplicationConfig>,
     router: Arc<QueueRouter>,
     alarms: Arc<Alarms>,
     quarantine: Arc<Quarantine>,
@@ -218,7 +218,7 @@ pub struct Mirroring {
 impl Mirroring {
     pub(crate) fn new(
         hosts: &Arc<QueueHosts>,
-        config: &Arc<NodeConfig>,
+        config: &Arc<ReplicationConfig>,
         router: &Arc<QueueRouter>,
         alarms: &Arc<Alarms>,
         quarantine: &Arc<Quarantine>,

@@ -89,7 +89,7 @@ impl Mirroring {
             // Count only the members that the Raft group has accepted. Any other is dropped from the record later, and
             // a quorum queue would not replace it.
             let joined = kept.iter().filter(|member| group.member(member.uid).is_some()).count();
-            let needed = self.metadata.nodes().len().min(self.config.queues.initial_cluster_size);
+            let needed = self.metadata.nodes().len().min(self.config.initial_cluster_size);
             return (joined >= needed).then_some(Step::BecomeQuorum);
         }
 

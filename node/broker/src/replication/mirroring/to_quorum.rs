@@ -143,7 +143,7 @@ impl Mirroring {
                 Setting("deduplication"),
             ),
             (
-                serving.max(queue.members.len()) < nodes.len().min(self.config.queues.initial_cluster_size),
+                serving.max(queue.members.len()) < nodes.len().min(self.config.initial_cluster_size),
                 Obstacle::TooFewNodes,
             ),
             (

@@ -43,7 +43,7 @@ impl Placer {
     /// Like `wanted_mirrors`, but ignores the temporary group that a queue needs to move to another node.
     pub(crate) fn lasting_mirrors(&self, queue: &Queue) -> Option<Mirrors> {
         if queue.conversion().to_quorum {
-            return Some(Mirrors::Exactly(queue.members.len().max(self.config.queues.initial_cluster_size)));
+            return Some(Mirrors::Exactly(queue.members.len().max(self.config.initial_cluster_size)));
         }
         self.mirrors_under(queue, self.mirrors_by_policy(queue))
     }
@@ -104,7 +104,7 @@ impl Placer {
     pub fn lacks_default_replicas(&self, queue: &Queue) -> bool {
         takes_default_replicas(queue)
             && !queue.is_replicated()
-            && queue.default_replicas().unwrap_or(self.config.queues.classic_replicas) > 1
+            && queue.default_replicas().unwrap_or(self.config.classic_replicas) > 1
             && self.has_nodes_for_replicas()
             && self.mirrors_by_policy(queue) != Some(Mirrors::Exactly(1))
             && !self.metadata.is_standby_vhost(&queue.vhost)

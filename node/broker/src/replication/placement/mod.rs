@@ -21,7 +21,7 @@ use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_raft::runtime::Host;
 
-use crate::config::NodeConfig;
+use crate::replication::ReplicationConfig;
 
 pub(crate) use mirrors::{is_moving, takes_default_replicas};
 pub use weakness::Weakness;
@@ -36,12 +36,12 @@ pub struct Placer {
     metadata: Metadata,
     queue_transport: Arc<QueueTransport>,
     queues: Host<GroupMachine>,
-    config: Arc<NodeConfig>,
+    config: Arc<ReplicationConfig>,
     flags: Arc<FeatureFlags>,
 }
 
 impl Placer {
-    pub(crate) fn new(hosts: &QueueHosts, config: &Arc<NodeConfig>, flags: &Arc<FeatureFlags>) -> Self {
+    pub(crate) fn new(hosts: &QueueHosts, config: &Arc<ReplicationConfig>, flags: &Arc<FeatureFlags>) -> Self {
         Placer {
             me: hosts.me,
             metadata: hosts.metadata.clone(),

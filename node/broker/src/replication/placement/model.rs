@@ -11,7 +11,6 @@ use warren_proto::table::{FieldTable, FieldValue};
 
 use super::planner::{Group, Node, State, Zones};
 use super::{Placer, REDUNDANT};
-use crate::operations::arguments;
 
 /// The queue argument that names the tag of the zones.
 const ZONE_ARGUMENT: &str = "x-member-placement-tag";
@@ -32,7 +31,7 @@ impl Placer {
             .get(ZONE_POLICY_KEY)
             .and_then(Value::as_str)
             .or_else(|| arguments.get(ZONE_ARGUMENT).and_then(FieldValue::as_str))
-            .or(self.config.queues.member_placement_tag.as_deref());
+            .or(self.config.member_placement_tag.as_deref());
         let Some(tag) = tag else { return Zones::default() };
         let value = |pair: &String| Some(pair.strip_prefix(tag)?.strip_prefix('=')?.to_owned());
         let nodes = self.metadata.nodes();
@@ -57,7 +56,7 @@ impl Placer {
         match kind {
             QueueKind::Stream => warren_policy::initial_cluster_size(arguments, policies),
             QueueKind::Quorum => {
-                arguments::initial_group_size(arguments).unwrap_or(self.config.queues.initial_cluster_size)
+                warren_policy::initial_group_size(arguments).unwrap_or(self.config.initial_cluster_size)
             }
             QueueKind::Classic | QueueKind::MqttQos0 => Mirrors::of(policies).map_or(1, |mirrors| mirrors.size()),
         }

@@ -23,7 +23,7 @@ use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_raft::runtime::Host;
 
-use crate::config::NodeConfig;
+use crate::replication::ReplicationConfig;
 use crate::replication::replicas::Replicas;
 use crate::replication::replicas::reconcile::SeenDifferences;
 
@@ -174,7 +174,7 @@ pub struct QueueSupervisor {
     queues: Host<GroupMachine>,
     classic: Arc<ClassicHost>,
     hosts: Arc<QueueHosts>,
-    config: Arc<NodeConfig>,
+    config: Arc<ReplicationConfig>,
     alarms: Arc<Alarms>,
     quarantine: Arc<Quarantine>,
     replicas: Arc<Replicas>,
@@ -183,7 +183,7 @@ pub struct QueueSupervisor {
 impl QueueSupervisor {
     pub(crate) fn new(
         hosts: &Arc<QueueHosts>,
-        config: &Arc<NodeConfig>,
+        config: &Arc<ReplicationConfig>,
         alarms: &Arc<Alarms>,
         quarantine: &Arc<Quarantine>,
         replicas: &Arc<Replicas>,

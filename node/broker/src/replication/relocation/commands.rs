@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
+use warren_cluster::membership::ForgetError;
 use warren_cluster::metadata::WriteError;
 use warren_env::time::Instant;
 use warren_metastore::records::{MoveStage, Relocation, RelocationState, Stored};
@@ -12,7 +13,6 @@ use warren_raft::majority::{self, Fitness};
 
 use super::Relocations;
 use super::proposal::{PlannedMove, Proposal, describe};
-use crate::forget::ForgetError;
 
 /// How long a command waits for current metadata, and for the last step of an earlier decommission.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,22 +3,22 @@
 //! The coordinator's state is only in memory. A new leader rebuilds it from the metadata and a survey of the nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use warren_cluster::membership::ForgetError;
 use warren_env::time::Instant;
-use warren_metastore::records::{Relocation, RelocationState, ReplicaMove, Stored};
+use warren_metastore::records::{Queue, Relocation, RelocationState, ReplicaMove, Stored};
 use warren_proto::ids::{GroupId, NodeId};
 
 use super::Relocations;
 use super::commands::RelocationError;
-use super::departure::Departure;
 use super::proposal::{PlannedMove, Proposal, describe};
 use super::survey::Survey;
 use super::window::Window;
-use crate::node::Broker;
 use crate::replication::placement::REDUNDANT;
 use crate::replication::placement::model::hosts;
 use crate::replication::placement::planner::Move;
@@ -37,25 +37,47 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Queues that the progress names for each obstacle.
 const MAX_NAMED: usize = 3;
 
-/// Runs until the broker is gone.
-pub(crate) async fn run(broker: Weak<Broker>) {
-    let mut moves = Moves::default();
-    let mut coordinator: Option<Coordinator> = None;
-    let mut departure = Departure::default();
-    loop {
-        moves.await_any().await;
-        let Some(broker) = broker.upgrade() else { return };
-        let Some(relocation) = broker.relocations.relocation() else { continue };
-        departure.follow(&broker, &relocation).await;
+/// Takes nodes out of the cluster, as the last step of their decommission.
+pub trait RemoveNodes: Sync {
+    /// Removes nodes that may be running and have no queues but `remaining`, which are deleted.
+    fn remove_emptied<'a>(
+        &'a self,
+        names: &'a [&'a str],
+        remaining: &'a [Arc<Stored<Queue>>],
+    ) -> BoxFuture<'a, Result<(), ForgetError>>;
+}
 
-        if broker.metadata.leader() != Some(broker.me) {
-            coordinator = None;
-            continue;
+/// This node's work on the cluster's relocation. Its owner calls [`wait`](Self::wait) and [`step`](Self::step) in turn.
+#[derive(Default)]
+pub struct RelocationDriver {
+    /// They outlast a change of leader or relocation, unlike the coordinator.
+    moves: Moves,
+    coordinator: Option<Coordinator>,
+}
+
+impl RelocationDriver {
+    /// Waits until a move ends, or for a tick.
+    #[warren_env::boxed]
+    pub async fn wait(&mut self) {
+        self.moves.await_any().await;
+    }
+
+    /// Runs one round of `relocation` if this node leads the metadata.
+    #[warren_env::boxed]
+    pub async fn step(
+        &mut self,
+        relocations: &Arc<Relocations>,
+        removal: &dyn RemoveNodes,
+        relocation: &Stored<Relocation>,
+    ) {
+        if relocations.metadata.leader() != Some(relocations.me) {
+            self.coordinator = None;
+            return;
         }
-        coordinator.take_if(|earlier| earlier.relocation != relocation.id);
+        self.coordinator.take_if(|earlier| earlier.relocation != relocation.id);
         let coordinator =
-            coordinator.get_or_insert_with(|| Coordinator { relocation: relocation.id, ..Default::default() });
-        coordinator.round(&broker, &relocation, &mut moves).await;
+            self.coordinator.get_or_insert_with(|| Coordinator { relocation: relocation.id, ..Default::default() });
+        coordinator.round(relocations, removal, relocation, &mut self.moves).await;
     }
 }
 
@@ -156,9 +178,13 @@ struct Coordinator {
 }
 
 impl Coordinator {
-    #[warren_env::boxed]
-    async fn round(&mut self, broker: &Broker, relocation: &Stored<Relocation>, moves: &mut Moves) {
-        let relocations = &broker.relocations;
+    async fn round(
+        &mut self,
+        relocations: &Arc<Relocations>,
+        removal: &dyn RemoveNodes,
+        relocation: &Stored<Relocation>,
+        moves: &mut Moves,
+    ) {
         let is_idle = self.backlog.is_empty() && moves.sizes(relocation.id).is_empty();
         let replans = relocation.is_active() && (is_idle || is_due(self.planned_at, PLAN_LIFETIME));
         if replans || is_due(self.scanned_at, if moves.failed.is_empty() { SCAN_INTERVAL } else { TICK }) {
@@ -171,7 +197,7 @@ impl Coordinator {
 
         let mut state = relocation.state();
         if replans {
-            match self.replan(broker, relocation, moves).await {
+            match self.replan(relocations, removal, relocation, moves).await {
                 Ok(next) => state = next,
                 Err(error) => self.waiting = Some(error.to_string()),
             }
@@ -185,11 +211,11 @@ impl Coordinator {
     /// Plans the remaining moves, or takes the next step after the last. Returns the relocation's new state.
     async fn replan(
         &mut self,
-        broker: &Broker,
+        relocations: &Arc<Relocations>,
+        removal: &dyn RemoveNodes,
         relocation: &Stored<Relocation>,
         moves: &Moves,
     ) -> Result<RelocationState, RelocationError> {
-        let relocations = &broker.relocations;
         let survey = relocations.survey().await;
         // Catch up with the metadata before planning, so that a node is removed only if current records show it empty.
         // Skip this round if the relocation has changed.
@@ -234,7 +260,7 @@ impl Coordinator {
 
         self.waiting = None;
         if relocation.node.is_some() {
-            return self.dismiss(broker, relocation, &proposal, &survey).await;
+            return self.dismiss(relocations, removal, relocation, &proposal, &survey).await;
         }
         self.leader_rounds += 1;
         let is_even = balance_leaders(relocations, relocation, &proposal.absent, &survey).await;
@@ -244,7 +270,8 @@ impl Coordinator {
     /// The steps of a decommission once its nodes are empty. Each drains itself, and gives up the metadata's lead.
     async fn dismiss(
         &mut self,
-        broker: &Broker,
+        relocations: &Arc<Relocations>,
+        removal: &dyn RemoveNodes,
         relocation: &Relocation,
         proposal: &Proposal,
         survey: &Survey,
@@ -252,18 +279,19 @@ impl Coordinator {
         if relocation.state() == RelocationState::Removing {
             // Nodes that are down go first, since the metadata may need the others for its majority until then.
             let mut names: Vec<&str> = relocation.nodes().collect();
-            names.sort_by_key(|name| broker.queue_transport.is_up(NodeId::of_name(name)));
-            broker.node_removal.remove_emptied(&names, &proposal.deleted).await?;
+            names.sort_by_key(|name| relocations.queue_transport.is_up(NodeId::of_name(name)));
+            removal.remove_emptied(&names, &proposal.deleted).await?;
             return Ok(RelocationState::Done);
         }
         let nodes = relocation.leaving_nodes();
-        broker.relocations.check_majority_without(&nodes)?;
+        relocations.check_majority_without(&nodes)?;
 
         let since = *self.draining_since.get_or_insert_with(Instant::now);
-        let marked = broker.maintenance.nodes_in_maintenance();
+        let marked = relocations.placer.drained_nodes();
         let is_drained =
             |node: &NodeId| survey.0.get(node).is_none_or(|report| marked.contains(node) && report.connections == 0);
-        let may_go = !nodes.contains(&broker.me) && (nodes.iter().all(is_drained) || since.elapsed() >= DRAIN_TIMEOUT);
+        let may_go =
+            !nodes.contains(&relocations.me) && (nodes.iter().all(is_drained) || since.elapsed() >= DRAIN_TIMEOUT);
         Ok(if may_go { RelocationState::Removing } else { RelocationState::Draining })
     }
 

@@ -7,15 +7,14 @@
 //! one stopped.
 
 mod commands;
-pub(crate) mod coordinator;
-mod departure;
+mod coordinator;
 mod executor;
 mod proposal;
 mod survey;
 mod window;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use warren_cluster::alarms::Alarms;
 use warren_cluster::metadata::Metadata;
@@ -33,6 +32,7 @@ use crate::replication::placement::Placer;
 use crate::replication::replicas::Replicas;
 
 pub use commands::RelocationError;
+pub use coordinator::{RelocationDriver, RemoveNodes};
 pub use proposal::{Obstacle, PlannedMove, Proposal};
 
 /// Rebalances replicas, and decommissions nodes.
@@ -76,5 +76,10 @@ impl Relocations {
             mirroring: Arc::clone(mirroring),
             is_decommissioned: Default::default(),
         }
+    }
+
+    /// Records that the peers have removed this node, which its own metadata will never say.
+    pub fn mark_decommissioned(&self) {
+        self.is_decommissioned.store(true, Ordering::Relaxed);
     }
 }

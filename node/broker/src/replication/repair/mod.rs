@@ -25,7 +25,6 @@ use warren_raft::log_store::StoreError;
 use warren_raft::storage::{Damage, Database};
 use warren_raft::transport::Transport;
 
-use crate::node::Broker;
 use crate::replication::queue_supervisor::QueueChange;
 pub use scrub::{ScrubError, Scrubbed};
 use suspects::Suspects;
@@ -44,8 +43,9 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub fn of(broker: &Broker) -> Self {
-        Context { hosts: Arc::clone(&broker.hosts), transport: broker.transport.clone() }
+    /// Repairs reach the local replicas through `hosts`, and ask peers for copies through `transport`.
+    pub fn new(hosts: &Arc<QueueHosts>, transport: &Transport) -> Self {
+        Context { hosts: Arc::clone(hosts), transport: transport.clone() }
     }
 }
 

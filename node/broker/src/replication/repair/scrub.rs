@@ -15,12 +15,11 @@ use warren_proto::peer::StreamCursor;
 use warren_raft::log_store::StoreError;
 
 use super::{Context, Repairs};
-use crate::node::Broker;
 
 /// A node that has just started needs its disk to catch up.
-const FIRST_DELAY: Duration = Duration::from_secs(10 * 60);
+const FIRST_DELAY: Duration = Duration::from_mins(10);
 /// From the beginning of one pass to that of the next, unless the pass takes longer.
-const INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const INTERVAL: Duration = Duration::from_hours(24);
 /// Bytes of the log that are read at once.
 const STEP_BYTES: u64 = 1 << 20;
 
@@ -44,16 +43,14 @@ pub enum ScrubError {
     Stream(#[from] io::Error),
 }
 
-impl Broker {
+impl Repairs {
     /// Scrubs this node's replicas of some queues now, as fast as the disk allows. Leaves out the queues that have no
     /// replica here, or no other one.
     #[warren_env::boxed]
-    pub async fn scrub(&self, groups: &[GroupId]) -> Vec<(GroupId, Result<Scrubbed, ScrubError>)> {
-        Pass { repairs: &self.repairs, cx: &Context::of(self), rate: None }.run(groups).await
+    pub async fn scrub(&self, cx: &Context, groups: &[GroupId]) -> Vec<(GroupId, Result<Scrubbed, ScrubError>)> {
+        Pass { repairs: self, cx, rate: None }.run(groups).await
     }
-}
 
-impl Repairs {
     /// Scrubs all replicas at `rate` bytes a second, for ever.
     #[warren_env::boxed]
     pub(crate) async fn keep_scrubbing(self: Arc<Self>, cx: Context, rate: NonZeroU64) {

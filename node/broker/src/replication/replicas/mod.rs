@@ -32,8 +32,7 @@ use warren_raft::log_store::MemberRole;
 use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
 
-use crate::config::NodeConfig;
-use crate::operations::legacy::Legacy;
+use crate::replication::ReplicationConfig;
 use crate::replication::placement::Placer;
 use crate::replication::replicas::orders::{ChangeLocks, Order};
 
@@ -191,11 +190,13 @@ pub struct Replicas {
     queue_transport: Arc<QueueTransport>,
     queues: Host<GroupMachine>,
     hosts: Arc<QueueHosts>,
-    config: Arc<NodeConfig>,
+    config: Arc<ReplicationConfig>,
     transport: Transport,
     router: Arc<QueueRouter>,
     placer: Arc<Placer>,
-    legacy: Arc<Legacy>,
+    /// Whether other nodes may have other metadata than this one, which happens only on the legacy store. No members
+    /// are added and no records are repaired meanwhile.
+    may_have_diverged: Box<dyn Fn() -> bool + Send + Sync>,
     change_locks: ChangeLocks,
     may_grow: Arc<Notify>,
 }
@@ -203,11 +204,11 @@ pub struct Replicas {
 impl Replicas {
     pub(crate) fn new(
         hosts: &Arc<QueueHosts>,
-        config: &Arc<NodeConfig>,
+        config: &Arc<ReplicationConfig>,
         transport: &Transport,
         router: &Arc<QueueRouter>,
         placer: &Arc<Placer>,
-        legacy: &Arc<Legacy>,
+        may_have_diverged: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
         Replicas {
             me: hosts.me,
@@ -219,7 +220,7 @@ impl Replicas {
             transport: transport.clone(),
             router: Arc::clone(router),
             placer: Arc::clone(placer),
-            legacy: Arc::clone(legacy),
+            may_have_diverged: Box::new(may_have_diverged),
             change_locks: Default::default(),
             may_grow: Default::default(),
         }

@@ -16,7 +16,6 @@ use warren_raft::machine::Role;
 
 use super::orders::Order;
 use super::{AT_ONCE, MemberError, REMOVE_TIME, Replicas, Safety};
-pub use crate::config::Reconciliation;
 
 /// Consecutive scans after which a member that the record lacks is removed from the group.
 const UNLISTED_SCANS: u32 = 2;
@@ -89,7 +88,7 @@ impl Replicas {
     /// Repairs the records of the queues that are led here. Returns the counts for the next scan.
     pub(crate) async fn repair_records(&self, before: SeenDifferences) -> SeenDifferences {
         let mut now = SeenDifferences::default();
-        if !self.legacy.nodes_out_of_sync().is_empty() {
+        if (self.may_have_diverged)() {
             return now;
         }
 

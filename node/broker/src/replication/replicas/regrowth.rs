@@ -15,8 +15,7 @@ use warren_proto::table::FieldTable;
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
-use crate::config::Reconciliation;
-use crate::operations::arguments;
+use crate::replication::Reconciliation;
 use crate::replication::placement::REDUNDANT;
 use crate::replication::placement::model::ALL_NODES;
 use crate::replication::placement::planner::Node;
@@ -31,7 +30,7 @@ const INTERVAL: Duration = Duration::from_secs(30);
 /// Runs until the broker is gone.
 pub(crate) async fn run(replicas: Weak<Replicas>) {
     let Some(strong) = replicas.upgrade() else { return };
-    let settings = strong.config.queues.reconciliation.clone();
+    let settings = strong.config.reconciliation.clone();
     let may_grow = Arc::clone(&strong.may_grow);
     let mut nodes_changed = strong.metadata.nodes_changed();
     drop(strong);
@@ -75,7 +74,7 @@ impl Replicas {
     /// Returns whether another round may find more to do.
     #[warren_env::boxed]
     async fn regrow(&self, reconciliation: Option<&Reconciliation>) -> bool {
-        if !self.legacy.nodes_out_of_sync().is_empty() {
+        if (self.may_have_diverged)() {
             return true;
         }
         let mut queues = self.metadata.queues();
@@ -173,10 +172,10 @@ impl Replicas {
         }
 
         // The configured size may have been raised since the declaration, which is not meant for existing queues.
-        let usual = self.config.queues.initial_cluster_size.min(REDUNDANT);
+        let usual = self.config.initial_cluster_size.min(REDUNDANT);
         let asked = match queue.kind {
             QueueKind::Quorum => {
-                arguments::initial_group_size(&FieldTable::decode_bare(&queue.arguments).ok()?).unwrap_or(usual)
+                warren_policy::initial_group_size(&FieldTable::decode_bare(&queue.arguments).ok()?).unwrap_or(usual)
             }
             QueueKind::Stream => {
                 let (arguments, policies) = self.placer.settings_of(queue);
@@ -192,7 +191,7 @@ impl Replicas {
 
     /// The size that a queue grows to, or 0.
     fn wanted_size(&self, queue: &Queue, reconciliation: Option<&Reconciliation>) -> usize {
-        let usual = self.config.queues.initial_cluster_size;
+        let usual = self.config.initial_cluster_size;
         let is_short = queue.kind == QueueKind::Quorum && queue.members.len() < usual;
         let internal = (is_short && is_internal(queue)).then_some(usual);
 
