@@ -9,10 +9,10 @@ use warren_cluster::abandon::{EXIT_NEEDS_OPERATOR, abandon};
 use warren_cluster::membership::ForgetError;
 use warren_cluster::membership::removal::ADVICE;
 use warren_metastore::records::{Queue, Relocation, RelocationState, Stored};
+use warren_replication::relocation::{RelocationDriver, RemoveNodes};
 
 use crate::forget::NodeRemoval;
 use crate::node::Broker;
-use crate::replication::relocation::{RelocationDriver, RemoveNodes};
 
 /// How long a removed node stays, so that a command which watches through it learns the outcome.
 const LINGER: Duration = Duration::from_secs(3);

@@ -33,12 +33,12 @@ use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_raft::driver::{ChangeError, MemberChange, Removal};
 use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
+use warren_replication::placement::model::hosts;
+use warren_replication::placement::new_group;
+use warren_replication::replicas::AT_ONCE;
 
 use crate::config::NodeConfig;
 use crate::operations::Topology;
-use crate::replication::placement::model::hosts;
-use crate::replication::placement::new_group;
-use crate::replication::replicas::AT_ONCE;
 
 /// The call that succeeds only on a node that votes for its own removal.
 pub(crate) const VOTING: Method<(), bool> = Method::new("cluster.voting", Codec::EMPTY, Codec::JSON);

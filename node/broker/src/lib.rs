@@ -4,8 +4,8 @@
 //! [`Session`], and a [`Publisher`] that authorises and routes what the client publishes. [`operations`] declare, bind
 //! and delete, and [`definitions`] export and import all that was declared.
 //!
-//! The layers below are `warren-queue-host` and `warren-cluster`. What frontends need of them is re-exported here, so
-//! that a frontend depends on one crate.
+//! The layers below reach from `warren-replication` down to `warren-cluster`. What frontends need of them is
+//! re-exported here, so that a frontend depends on one crate.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
@@ -32,7 +32,6 @@ pub mod plugins;
 pub mod publisher;
 pub mod queue_usage;
 pub mod quota;
-mod replication;
 mod sampler;
 pub mod secret_rotation;
 pub mod session_state;
@@ -49,8 +48,6 @@ pub use connections::{Channel, ChannelStats, Connection, ConnectionInfo, HoldRea
 pub use interceptors::Interceptors;
 pub use node::Broker;
 pub use publisher::Publisher;
-pub use replication::queue_supervisor::QueueSupervisor;
-pub use replication::{mirroring, placement, relocation, repair, replicas};
 pub use sampler::open_descriptors;
 pub use warren_cluster::tasks::Tasks;
 pub use warren_cluster::{alarms, clock, events, feature_flags, identity, legacy_store, membership, metadata};
@@ -72,3 +69,5 @@ pub use warren_queue_host::{
 };
 pub use warren_queues::quorum::{Config as QuorumConfig, OLDEST_SERVED, PriorityMode, SUPPORTED as MACHINE_VERSIONS};
 pub use warren_raft::{defect, failpoint, meter};
+pub use warren_replication::queue_supervisor::QueueSupervisor;
+pub use warren_replication::{mirroring, placement, relocation, repair, replicas};

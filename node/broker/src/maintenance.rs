@@ -20,10 +20,10 @@ use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 use warren_raft::runtime::Host;
+use warren_replication::placement::Placer;
+use warren_replication::replicas::TRANSFER_TIME;
 
 use crate::config::NodeConfig;
-use crate::replication::placement::Placer;
-use crate::replication::replicas::TRANSFER_TIME;
 
 /// The most leadership transfers that run at a time.
 const TRANSFERS_AT_ONCE: usize = 8;

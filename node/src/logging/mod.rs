@@ -41,6 +41,7 @@ const CATEGORIES: &[(&str, &[&str])] = &[
             "warren_queue_host::stream::machine",
             "warren_broker::queue",
             "warren_queues",
+            "warren_replication::queue_supervisor",
         ],
     ),
     ("federation", &["warren_shovel"]),

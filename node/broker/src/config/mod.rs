@@ -19,8 +19,7 @@ use bytes::Bytes;
 use warren_cluster::alarms::AlarmSettings;
 use warren_cluster::feature_flags::FlagSettings;
 use warren_cluster::membership::formation::Peer;
-
-use crate::replication::ReplicationConfig;
+use warren_replication::ReplicationConfig;
 
 pub use defaults::{DEFAULT_PASSWORD, Defaults};
 pub use metadata::MetadataSettings;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use warren_metastore::records::QueueKind;
 use warren_policy::LeaderLocator;
 use warren_proto::ids::MachineVersion;
+use warren_replication::Reconciliation;
 
-use crate::replication::Reconciliation;
 use crate::{MACHINE_VERSIONS, PriorityMode};
 
 /// What holds for a queue unless its arguments or a policy say otherwise.

@@ -41,12 +41,12 @@ use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::registry::Sessions;
 use warren_queue_host::stats::Stats;
+use warren_replication::placement::Placer;
 
 use crate::access::{Access, Principal};
 use crate::config::NodeConfig;
 use crate::connections::Connections;
 use crate::operations::admin::Accounts;
-use crate::replication::placement::Placer;
 
 pub use actor::{Actor, Denied};
 pub use binding::BindingSpec;

@@ -15,10 +15,10 @@ use warren_error::BrokerError;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Binding, DestinationKind, Queue, Stored};
 use warren_proto::ids::GroupId;
+use warren_replication::replicas::AT_ONCE;
 
 use super::seal::Seals;
 use crate::operations::Topology;
-use crate::replication::replicas::AT_ONCE;
 
 /// Interval between scans.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -110,7 +110,7 @@ impl Accounts {
                 continue;
             }
             let Policy { name, definition, .. } = &mut default.policy;
-            if let Err(reason) = crate::replication::mirroring::check_enabled(&self.flags, &self.metadata) {
+            if let Err(reason) = warren_replication::mirroring::check_enabled(&self.flags, &self.metadata) {
                 tracing::warn!(policy = %name, vhost = %vhost.name, %reason, "left the ha-* keys out of a default policy");
                 definition.retain(|key, _| !key.starts_with("ha-"));
             }

@@ -13,14 +13,14 @@ use warren_proto::ids::GroupId;
 use warren_queue_host::dead_letter::DeletedQueueNames;
 use warren_queue_host::queue::{key_eviction, policies, versions};
 use warren_queue_host::symptoms::UnroutableCleanup;
+use warren_replication::queue_supervisor::{self, QueueChange};
+use warren_replication::replicas::regrowth;
+use warren_replication::{mirroring, repair};
 
 use super::queues::QueueReports;
 use super::{peers, stores};
 use crate::node::Broker;
 use crate::operations::{expiry, orphans};
-use crate::replication::queue_supervisor::{self, QueueChange};
-use crate::replication::replicas::regrowth;
-use crate::replication::{mirroring, repair};
 use crate::{forget, maintenance, quota, sampler};
 
 /// Wraps a task's receiver so that it survives a restart of the task.

@@ -26,6 +26,8 @@ use warren_memory::budget::Budget;
 use warren_proto::ids::NodeId;
 use warren_queues::quorum::Config;
 use warren_raft::transport::{CallHandler, CallTarget, Introduction, Suspicion, Transport, TransportConfig};
+use warren_replication::repair::Repairs;
+use warren_replication::replicas::orders;
 
 pub use error::StartError;
 pub use lossy_policies::{LossyPolicy, gained_policies};
@@ -34,8 +36,6 @@ pub use voter::LeavingVoter;
 use crate::config::NodeConfig;
 use crate::limits;
 use crate::node::Broker;
-use crate::replication::repair::Repairs;
-use crate::replication::replicas::orders;
 use warren_cluster::alarms;
 use warren_cluster::clock::ClusterClock;
 use warren_cluster::feature_flags::{FeatureFlags, FlagsError};
@@ -143,7 +143,7 @@ impl Broker {
         let (supervisor, changes) = mpsc::unbounded_channel();
         // Register the observer before the metadata log is replayed, so that the supervisor sees every deletion in that
         // log.
-        boot.metadata.observe(Arc::new(crate::replication::queue_supervisor::Changes(supervisor.clone())));
+        boot.metadata.observe(Arc::new(warren_replication::queue_supervisor::Changes(supervisor.clone())));
         let repairs = Arc::new(Repairs::new(Arc::clone(&quarantine), supervisor));
         repairs.register_calls(&boot.calls);
         stores::watch_corruption(&*meta_store, &*queue_store, &repairs);
@@ -235,7 +235,7 @@ impl Broker {
 /// A broker whose metadata is not current yet, and what has to wait until it is.
 struct Recovered {
     broker: Arc<Broker>,
-    changes: mpsc::UnboundedReceiver<crate::replication::queue_supervisor::QueueChange>,
+    changes: mpsc::UnboundedReceiver<warren_replication::queue_supervisor::QueueChange>,
     reports: queues::QueueReports,
     corruption: warren_classic_store::Corruption,
     lost_writes: bool,

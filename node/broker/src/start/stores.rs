@@ -19,11 +19,11 @@ use warren_queue_host::queue::quarantine::Quarantine;
 use warren_raft::defect::Defect;
 use warren_raft::log_store::{DiskDemand, LogStore, StoreError};
 use warren_raft::storage::{self, Database, StoreConfig};
+use warren_replication::repair::Repairs;
 
 use super::membership::is_alone;
 use crate::config::NodeConfig;
 use crate::node::Broker;
-use crate::replication::repair::Repairs;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 

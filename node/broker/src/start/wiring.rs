@@ -18,6 +18,12 @@ use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_queue_host::session::registry::Sessions;
 use warren_raft::log_store::LogStore;
 use warren_raft::transport::Transport;
+use warren_replication::mirroring::Mirroring;
+use warren_replication::placement::Placer;
+use warren_replication::queue_supervisor::QueueSupervisor;
+use warren_replication::relocation::Relocations;
+use warren_replication::repair::Repairs;
+use warren_replication::replicas::Replicas;
 
 use super::Boot;
 use crate::access;
@@ -34,12 +40,6 @@ use crate::operations::legacy::Legacy;
 use crate::operations::policy::Parameters;
 use crate::operations::reply_address::ReplyAddresses;
 use crate::quota::Quotas;
-use crate::replication::mirroring::Mirroring;
-use crate::replication::placement::Placer;
-use crate::replication::queue_supervisor::QueueSupervisor;
-use crate::replication::relocation::Relocations;
-use crate::replication::repair::Repairs;
-use crate::replication::replicas::Replicas;
 use crate::uri_cipher::UriCipher;
 
 impl Boot {

@@ -88,9 +88,9 @@ impl Parameters {
     pub fn check_mirroring(
         &self,
         definition: &warren_metastore::records::Definition,
-    ) -> Result<Vec<&'static str>, crate::replication::mirroring::Disabled> {
+    ) -> Result<Vec<&'static str>, warren_replication::mirroring::Disabled> {
         if warren_policy::uses_mirroring(definition) {
-            crate::replication::mirroring::check_enabled(&self.flags, &self.metadata)?;
+            warren_replication::mirroring::check_enabled(&self.flags, &self.metadata)?;
         }
         let nodes: Vec<_> = self.metadata.nodes().iter().map(|node| node.id).collect();
         Ok(warren_policy::mirroring_notes(definition, &nodes))

@@ -12,13 +12,13 @@ use warren_proto::table::FieldTable;
 use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::queue::versions;
 use warren_queues::quorum::OLDEST_SERVED;
+use warren_replication::placement::model::ALL_NODES;
+use warren_replication::placement::planner::Zones;
+use warren_replication::placement::{new_group, takes_default_replicas};
 
 use super::QueueSpec;
 use crate::operations::Topology;
 use crate::operations::exchange::bare;
-use crate::replication::placement::model::ALL_NODES;
-use crate::replication::placement::planner::Zones;
-use crate::replication::placement::{new_group, takes_default_replicas};
 
 impl Topology {
     /// The record of a new queue, with the nodes that it is to live on.
