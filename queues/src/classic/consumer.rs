@@ -30,7 +30,7 @@ pub(super) enum Lifecycle {
 
 /// The flow control that bounds a consumer's deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Window {
+pub(super) enum DeliveryWindow {
     /// A limit on its unsettled messages.
     Held(u32),
     /// The number of deliveries that its session has not written out yet, up to [`UNSENT_WINDOW`].
@@ -39,12 +39,12 @@ pub(super) enum Window {
     Credit { credit: u32, delivery_count: u32 },
 }
 
-impl Window {
+impl DeliveryWindow {
     pub fn new(prefetch: u32, ack: bool) -> Self {
         match (prefetch, ack) {
-            (_, false) => Window::Held(UNSENT_WINDOW),
-            (0, true) => Window::Unsent(0),
-            (n, true) => Window::Held(n),
+            (_, false) => DeliveryWindow::Held(UNSENT_WINDOW),
+            (0, true) => DeliveryWindow::Unsent(0),
+            (n, true) => DeliveryWindow::Held(n),
         }
     }
 }
@@ -60,7 +60,7 @@ pub(super) struct Held {
 pub(super) struct Consumer {
     pub common: ConsumerCommon,
     pub kind: Kind,
-    pub window: Window,
+    pub window: DeliveryWindow,
     pub prefetch: u32,
     pub exclusive: bool,
     pub meta: ConsumerMeta,
@@ -80,16 +80,18 @@ impl Consumer {
         match (self.kind, self.lifecycle, self.window) {
             _ if self.cut_off || self.waiting || self.withholding.is_in_force() => 0,
             (Kind::Dequeue, _, _) | (_, Lifecycle::Cancelled, _) => 0,
-            (_, _, Window::Held(limit)) => limit.saturating_sub(u32::try_from(self.held.len()).unwrap_or(u32::MAX)),
-            (_, _, Window::Unsent(unsent)) => UNSENT_WINDOW.saturating_sub(unsent),
-            (_, _, Window::Credit { credit, .. }) => credit,
+            (_, _, DeliveryWindow::Held(limit)) => {
+                limit.saturating_sub(u32::try_from(self.held.len()).unwrap_or(u32::MAX))
+            }
+            (_, _, DeliveryWindow::Unsent(unsent)) => UNSENT_WINDOW.saturating_sub(unsent),
+            (_, _, DeliveryWindow::Credit { credit, .. }) => credit,
         }
     }
 
     /// Stops deliveries to the consumer while its node is unreachable, and resets its count of unsent deliveries.
     pub fn cut_off(&mut self) {
         self.cut_off = true;
-        if let Window::Unsent(unsent) = &mut self.window {
+        if let DeliveryWindow::Unsent(unsent) = &mut self.window {
             *unsent = 0;
         }
     }
@@ -106,9 +108,9 @@ impl Consumer {
 
     /// Hands it a message.
     pub fn assign(&mut self, entry: Entry, now_ms: u64) -> Assigned {
-        if let Window::Unsent(unsent) = &mut self.window {
+        if let DeliveryWindow::Unsent(unsent) = &mut self.window {
             *unsent = unsent.saturating_add(1);
-        } else if let Window::Credit { credit, delivery_count } = &mut self.window {
+        } else if let DeliveryWindow::Credit { credit, delivery_count } = &mut self.window {
             *credit = credit.saturating_sub(1);
             *delivery_count = delivery_count.wrapping_add(1);
         }

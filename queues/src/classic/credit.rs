@@ -1,6 +1,6 @@
 //! Consumers that grant credit instead of having a prefetch limit.
 
-use super::consumer::Window;
+use super::consumer::DeliveryWindow;
 use super::state::Machine;
 use crate::consumer::ConsumerKey;
 use crate::credit::CreditState;
@@ -11,11 +11,11 @@ impl Machine {
     pub fn grant(&mut self, key: ConsumerKey, credit: u32, seen: u32) {
         let Some(consumer) = self.consumers.get_mut(key) else { return };
         let delivery_count =
-            if let Window::Credit { delivery_count, .. } = consumer.window { delivery_count } else { 0 };
+            if let DeliveryWindow::Credit { delivery_count, .. } = consumer.window { delivery_count } else { 0 };
 
         // Deliveries that the consumer had not seen yet use up part of the grant.
         let credit = credit.saturating_add_signed(seen.wrapping_sub(delivery_count) as i32);
-        consumer.window = Window::Credit { credit, delivery_count };
+        consumer.window = DeliveryWindow::Credit { credit, delivery_count };
         self.consumers.reschedule(key);
     }
 
@@ -23,7 +23,7 @@ impl Machine {
     pub fn finish_grant(&mut self, key: ConsumerKey, drain: bool) -> Option<CreditState> {
         let deliverable = self.deliverable();
         let consumer = self.consumers.get_mut(key).filter(|consumer| consumer.attached())?;
-        let Window::Credit { credit, delivery_count } = &mut consumer.window else { return None };
+        let DeliveryWindow::Credit { credit, delivery_count } = &mut consumer.window else { return None };
         if drain {
             *delivery_count = delivery_count.wrapping_add(std::mem::take(credit));
         }

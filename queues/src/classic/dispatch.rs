@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::config::Overflow;
-use super::consumer::{Consumer, Window};
+use super::consumer::{Consumer, DeliveryWindow};
 use super::event::{Assigned, Event, Events};
 use super::state::Machine;
 use crate::consumer::{ConsumerKey, ConsumerRef};
@@ -88,7 +88,7 @@ impl Machine {
         for key in std::mem::replace(&mut self.active, next).into_iter().chain(next) {
             if let Some(consumer) = self.consumers.get_mut(key) {
                 consumer.waiting = Some(key) != next;
-                if matches!(consumer.window, Window::Credit { .. }) {
+                if matches!(consumer.window, DeliveryWindow::Credit { .. }) {
                     fx.push(Event::ActivityChanged(consumer.common.id.clone()));
                 }
                 self.consumers.reschedule(key);

@@ -1,7 +1,7 @@
 //! The classic machine's side of a [handover](crate::handover).
 
 use super::config::{Config, ConsumerTimeout};
-use super::consumer::{Consumer, Held, Kind, Lifecycle, Window};
+use super::consumer::{Consumer, DeliveryWindow, Held, Kind, Lifecycle};
 use super::entry::Entry;
 use super::event::Events;
 use super::state::Machine;
@@ -70,9 +70,9 @@ impl Machine {
 
     fn adopt(&mut self, moved: MovedConsumer, copies: &mut Copies) -> Result<(), NotCopied> {
         let (window, prefetch) = match moved.flow {
-            Flow::Prefetch(prefetch) => (Window::new(prefetch, moved.meta.ack), prefetch),
-            Flow::Unlimited { unsent } => (Window::Unsent(unsent), 0),
-            Flow::Credit { credit, delivery_count } => (Window::Credit { credit, delivery_count }, 0),
+            Flow::Prefetch(prefetch) => (DeliveryWindow::new(prefetch, moved.meta.ack), prefetch),
+            Flow::Unlimited { unsent } => (DeliveryWindow::Unsent(unsent), 0),
+            Flow::Credit { credit, delivery_count } => (DeliveryWindow::Credit { credit, delivery_count }, 0),
         };
         let held = moved.held.into_iter().map(|(msg_id, entry, since_ms)| {
             let entry = copies.claim(entry)?;
@@ -121,9 +121,9 @@ fn moved(consumer: &Consumer, config: &Config) -> MovedConsumer {
             _ => ConsumerRole::Served,
         },
         flow: match consumer.window {
-            Window::Held(_) => Flow::Prefetch(if consumer.meta.ack { consumer.prefetch } else { 0 }),
-            Window::Unsent(unsent) => Flow::Unlimited { unsent },
-            Window::Credit { credit, delivery_count } => Flow::Credit { credit, delivery_count },
+            DeliveryWindow::Held(_) => Flow::Prefetch(if consumer.meta.ack { consumer.prefetch } else { 0 }),
+            DeliveryWindow::Unsent(unsent) => Flow::Unlimited { unsent },
+            DeliveryWindow::Credit { credit, delivery_count } => Flow::Credit { credit, delivery_count },
         },
         withholding: consumer.withholding,
         timeout_ms: consumer.timeout.own_ms.or(config.consumer_timeout_ms).or(consumer.timeout.default_ms),

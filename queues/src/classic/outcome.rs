@@ -1,6 +1,6 @@
 //! How consumers settle deliveries. Unknown consumers and ids are ignored throughout.
 
-use super::consumer::Window;
+use super::consumer::DeliveryWindow;
 use super::event::Events;
 use super::state::Machine;
 use crate::consumer::{ConsumerKey, ConsumerRef};
@@ -51,7 +51,7 @@ impl Machine {
     /// The session has written `count` messages out to a consumer without a prefetch limit. Ignored for others.
     pub fn sent(&mut self, consumer: &ConsumerRef, count: u32) {
         if let Some(consumer) = self.consumers.key_of(consumer).and_then(|key| self.consumers.get_mut(key))
-            && let Window::Unsent(unsent) = &mut consumer.window
+            && let DeliveryWindow::Unsent(unsent) = &mut consumer.window
         {
             *unsent = unsent.saturating_sub(count);
             let key = consumer.common.key;

@@ -3,7 +3,7 @@
 use super::Response;
 use super::command::Attach;
 use super::config::ConsumerTimeout;
-use super::consumer::{Consumer, Kind, Lifecycle, Window};
+use super::consumer::{Consumer, DeliveryWindow, Kind, Lifecycle};
 use super::event::{Assigned, Event, Events};
 use super::state::Machine;
 use crate::checked_out::CheckedOut;
@@ -22,7 +22,7 @@ impl Machine {
             return Response::ExclusiveUse;
         }
 
-        let window = Window::new(attach.prefetch, attach.meta.ack);
+        let window = DeliveryWindow::new(attach.prefetch, attach.meta.ack);
         let key = match self.consumers.by_id_mut(&attach.consumer) {
             Some(consumer) => {
                 // Later deliveries must follow the reply to this attach, so they cannot join an earlier effect.
@@ -31,8 +31,8 @@ impl Machine {
                 // Keep the consumer's unsent count or credit, because deliveries in flight still count against its
                 // window.
                 consumer.window = match (window, consumer.window) {
-                    (Window::Unsent(_), Window::Unsent(unsent)) => Window::Unsent(unsent),
-                    (_, credit @ Window::Credit { .. }) => credit,
+                    (DeliveryWindow::Unsent(_), DeliveryWindow::Unsent(unsent)) => DeliveryWindow::Unsent(unsent),
+                    (_, credit @ DeliveryWindow::Credit { .. }) => credit,
                     (window, _) => window,
                 };
                 consumer.kind = Kind::Subscription;
@@ -137,7 +137,7 @@ impl Machine {
             self.departures.remove(entry.position);
             Assigned { msg_id: 0, entry }
         } else {
-            let mut consumer = new_consumer(id, key, Kind::Dequeue, Window::Held(1));
+            let mut consumer = new_consumer(id, key, Kind::Dequeue, DeliveryWindow::Held(1));
             consumer.timeout = timeout;
             self.next_deadline_ms = self.next_deadline_ms.min(timeout.deadline(&self.config, now_ms));
             let message = consumer.assign(entry, now_ms);
@@ -207,7 +207,7 @@ impl Machine {
     }
 }
 
-pub(super) fn new_consumer(id: &ConsumerId, key: ConsumerKey, kind: Kind, window: Window) -> Consumer {
+pub(super) fn new_consumer(id: &ConsumerId, key: ConsumerKey, kind: Kind, window: DeliveryWindow) -> Consumer {
     Consumer {
         common: ConsumerCommon::new(id.detached(), key, 0),
         kind,

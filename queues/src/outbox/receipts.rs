@@ -17,14 +17,14 @@ pub(super) const MAX_AGE_MS: u64 = 7 * 24 * 3600 * 1000;
 /// The stamps of the envelopes that a queue or stream has taken.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Receipts {
-    windows: BTreeMap<Epoch, Window>,
+    windows: BTreeMap<Epoch, StampWindow>,
     /// The same epochs by their last use.
     by_age: BTreeSet<(u64, Epoch)>,
 }
 
 /// A sliding window over the numbers of one epoch.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Window {
+struct StampWindow {
     /// Every lower number was taken, or given up by the source.
     floor: u64,
     /// Numbers that were taken after a lower one was refused. They are no more than the source has in flight.
@@ -32,7 +32,7 @@ struct Window {
     used_ms: u64,
 }
 
-impl Window {
+impl StampWindow {
     fn insert(&mut self, stamp: Stamp) {
         self.floor = self.floor.max(stamp.floor);
         if stamp.seq == self.floor {
@@ -78,7 +78,7 @@ impl Receipts {
 
     fn open_window(&mut self, stamp: Stamp, now_ms: u64) {
         self.make_room(now_ms);
-        let mut window = Window { used_ms: now_ms, ..Window::default() };
+        let mut window = StampWindow { used_ms: now_ms, ..StampWindow::default() };
         window.insert(stamp);
         self.windows.insert(stamp.epoch, window);
         self.by_age.insert((now_ms, stamp.epoch));
@@ -111,7 +111,7 @@ impl Receipts {
             let used_ms = r.time()?;
             let floor = r.varint()?;
             let above = (0..r.count(1)?).map(|_| r.varint()).collect::<Result<_, _>>()?;
-            windows.insert(epoch, Window { floor, above, used_ms });
+            windows.insert(epoch, StampWindow { floor, above, used_ms });
         }
 
         let by_age = windows.iter().map(|(epoch, window)| (window.used_ms, *epoch)).collect();

@@ -8,7 +8,7 @@ use super::Principal;
 
 /// The internal user and the tags on which a login depends. Any node can check that they still exist.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Account {
+pub struct UserAccount {
     name: String,
     tags: Vec<String>,
 }
@@ -18,12 +18,12 @@ pub struct Account {
 #[error("user '{0}' was deleted or has lost a tag")]
 pub struct AccountRevoked(String);
 
-impl Account {
+impl UserAccount {
     /// `None` for a user whom only another backend knows.
     pub fn of(user: &Principal, metadata: &Metadata) -> Option<Self> {
         let is_authority = matches!(user.authority, Authority::Internal);
         let tags = user.tags.iter().filter(|tag| is_authority && user.has_current_tag(metadata, tag));
-        user.has_record.then(|| Account { name: user.name.to_string(), tags: tags.cloned().collect() })
+        user.has_record.then(|| UserAccount { name: user.name.to_string(), tags: tags.cloned().collect() })
     }
 
     /// Fails once the work has to end.

@@ -24,7 +24,7 @@ pub use warren_metastore::projections::Access as Permission;
 use warren_metastore::records::{ExchangeKind, User};
 
 use crate::config::NodeConfig;
-pub use account::{Account, AccountRevoked};
+pub use account::{AccountRevoked, UserAccount};
 pub(crate) use inquiries::Inquiries;
 pub use lag::BackendLag;
 pub use principal::Principal;

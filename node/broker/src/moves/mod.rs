@@ -11,7 +11,7 @@ pub use hold::{MoveHold, Mover};
 pub use mark::queue_mark;
 pub use message::{Moved, is_deliverable};
 pub use polls::Polls;
-pub use room::{Room, queue_config};
+pub use room::{QueueRoom, queue_config};
 pub use route::{MissingRoute, check_dead_letter_route};
 pub use warren_queues::Put;
 pub use warren_queues::quorum::MOVER_ARGUMENT;

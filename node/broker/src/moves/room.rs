@@ -18,27 +18,27 @@ pub fn queue_config(broker: &Broker, queue: &QueueTarget) -> Config {
 }
 
 /// What is left below a queue's limits.
-pub struct Room {
+pub struct QueueRoom {
     messages: u64,
     bytes: u64,
     /// Whether the queue has consumers, which may make more room.
     pub may_grow: bool,
 }
 
-impl Room {
+impl QueueRoom {
     /// Asks the queue for its size if it has a length limit. A stream always has room: its limit is its retention.
     #[warren_env::boxed]
-    pub async fn of(broker: &Broker, queue: &QueueTarget) -> Result<Room, BrokerError> {
+    pub async fn of(broker: &Broker, queue: &QueueTarget) -> Result<QueueRoom, BrokerError> {
         let config = queue_config(broker, queue);
         if queue.kind == QueueKind::Stream || config.max_length.or(config.max_length_bytes).is_none() {
-            return Ok(Room { messages: u64::MAX, bytes: u64::MAX, may_grow: false });
+            return Ok(QueueRoom { messages: u64::MAX, bytes: u64::MAX, may_grow: false });
         }
 
         let stats = broker.queue_stats(queue, QUEUE_TIMEOUT).await?;
         let left = |limit: Option<u64>, used| limit.unwrap_or(u64::MAX).saturating_sub(used);
         let counts_dead = broker.metadata().quorum_config(queue.group).is_some_and(|config| config.at_least_once());
         let (dead, dead_bytes) = if counts_dead { (stats.dead, stats.dead_bytes) } else { (0, 0) };
-        Ok(Room {
+        Ok(QueueRoom {
             messages: left(config.max_length, stats.ready + stats.delayed + dead),
             bytes: left(config.max_length_bytes, stats.ready_bytes + stats.delayed_bytes + dead_bytes),
             may_grow: stats.consumer_count() > 0,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use warren_cluster::metadata::Metadata;
 use warren_metastore::records::User;
 
-use crate::access::{Account, Principal};
+use crate::access::{Principal, UserAccount};
 
 const ADMINISTRATOR: &str = "administrator";
 const POLICYMAKER: &str = "policymaker";
@@ -46,10 +46,10 @@ impl Actor {
     }
 
     /// The account that a long-running job checks periodically, to notice that its user is gone. Operators have none.
-    pub fn account(&self, metadata: &Metadata) -> Option<Account> {
+    pub fn account(&self, metadata: &Metadata) -> Option<UserAccount> {
         match self {
             Actor::Operator | Actor::Internal => None,
-            Actor::User(user) => Account::of(user, metadata),
+            Actor::User(user) => UserAccount::of(user, metadata),
         }
     }
 

@@ -135,7 +135,7 @@ struct Shared {
     followed: Followed,
     events: Arc<crate::events::Events>,
     gate: gate::Gate,
-    window: window::Window,
+    window: window::WriteWindow,
     /// Applies the writes of [detached](Metadata::detached) metadata. Unset on a node.
     detached: OnceLock<Mutex<Machine>>,
 }
@@ -235,7 +235,7 @@ impl Metadata {
                 lag: Arc::default(),
                 followed: Followed::default(),
                 gate: gate::Gate::default(),
-                window: window::Window::default(),
+                window: window::WriteWindow::default(),
                 detached: OnceLock::new(),
             }),
             next_seq: Arc::new(AtomicU64::new(1)),

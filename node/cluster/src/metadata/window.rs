@@ -34,7 +34,7 @@ pub fn in_line_of<F: Future>(vhost: Option<Arc<str>>, work: F) -> impl Future<Ou
 /// A write runs in its caller's task if there is a direct place, and otherwise queues in a task of its own. A caller
 /// can stop polling, for example a connection whose client does not read. It then holds only a direct place, for which
 /// nobody waits.
-pub(super) struct Window {
+pub(super) struct WriteWindow {
     direct: Semaphore,
     queued: Arc<Semaphore>,
     clients: PerVhost<WaitingLine>,
@@ -48,9 +48,9 @@ struct WaitingLine {
     head: Mutex<()>,
 }
 
-impl Default for Window {
+impl Default for WriteWindow {
     fn default() -> Self {
-        Window {
+        WriteWindow {
             direct: Semaphore::new(DIRECT),
             queued: Arc::new(Semaphore::new(QUEUED)),
             clients: PerVhost::default(),
@@ -59,7 +59,7 @@ impl Default for Window {
     }
 }
 
-impl Window {
+impl WriteWindow {
     /// Runs `write` in its turn. `None` if `timeout` resolves before that turn comes.
     pub async fn run<T: Send + 'static>(
         &self,
@@ -125,7 +125,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_burst_that_is_never_applied_sends_only_a_window() {
         static SENT: AtomicUsize = AtomicUsize::new(0);
-        let window = Window::default();
+        let window = WriteWindow::default();
         let deadline = Instant::now() + COMMIT;
         let write = || async move {
             SENT.fetch_add(1, Relaxed);
@@ -138,7 +138,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn callers_that_stop_polling_block_no_others() {
-        let window = Window::default();
+        let window = WriteWindow::default();
         let write = || Box::pin(window.run(sleep(30 * COMMIT), async { sleep(COMMIT).await }));
         let mut stalled: Vec<_> = (0..4 * QUEUED).map(|_| write()).collect();
         assert!(stalled.iter_mut().all(|write| write.now_or_never().is_none()));
@@ -148,7 +148,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn others_wait_for_no_commit_beside_one_crowd_and_for_one_beside_many() {
         for (crowds, commits) in [(1, 0), (8, 1)] {
-            let window = Window::default();
+            let window = WriteWindow::default();
             let began = Instant::now();
             let write = |vhost: Option<String>| {
                 let commit = async move {

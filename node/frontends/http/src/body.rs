@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use serde_json::{Map, Value};
 use warren_broker::field_json;
-use warren_broker::intake::{ALLOWANCE, Account, Held, Inflow};
+use warren_broker::intake::{ALLOWANCE, Held, Inflow, IntakeAccount};
 use warren_proto::table::FieldTable;
 
 use crate::call::Call;
@@ -28,7 +28,7 @@ pub const MAX_NAME: usize = 255;
 
 /// The intake account that a request's body is charged to: that of the virtual host in the path, if the user may access
 /// it.
-pub async fn account(call: &Call, max_bytes: Option<u64>) -> Arc<Account> {
+pub async fn account(call: &Call, max_bytes: Option<u64>) -> Arc<IntakeAccount> {
     // Skip the access check for a body within the free allowance, since the check may ask an authorisation backend.
     let is_small = max_bytes.is_some_and(|bytes| bytes <= ALLOWANCE as u64);
     let vhost = match call.optional_param("vhost") {
@@ -40,7 +40,12 @@ pub async fn account(call: &Call, max_bytes: Option<u64>) -> Arc<Account> {
 
 /// Reads a body. One above `limit` is read to its end and dropped, so that the client gets to see the error.
 /// It counts against `account` until the [`Inflow`] is dropped.
-pub async fn read(mut body: Body, version: Version, limit: usize, account: &Arc<Account>) -> Result<(Bytes, Inflow)> {
+pub async fn read(
+    mut body: Body,
+    version: Version,
+    limit: usize,
+    account: &Arc<IntakeAccount>,
+) -> Result<(Bytes, Inflow)> {
     let reading = async {
         let mut kept = BytesMut::new();
         let mut total = 0;

@@ -69,17 +69,17 @@ impl Usage {
 
 /// A virtual host's part of the [`Intake`].
 #[derive(Debug)]
-pub struct Account {
+pub struct IntakeAccount {
     pub(super) intake: Arc<Intake>,
     pub(super) vhost: Arc<str>,
     usage: Usage,
     pub(super) disk: DiskAccount,
 }
 
-impl Account {
+impl IntakeAccount {
     pub(super) fn new(intake: Arc<Intake>, vhost: Arc<str>) -> Self {
         intake.tenants.fetch_add(usize::from(!vhost.is_empty()), Relaxed);
-        Account { intake, vhost, usage: Usage::default(), disk: DiskAccount::default() }
+        IntakeAccount { intake, vhost, usage: Usage::default(), disk: DiskAccount::default() }
     }
 
     /// Whether this virtual host's connections must use small read buffers.
@@ -114,7 +114,7 @@ impl Account {
         }
 
         // Each virtual host counts for at most the limit, so that a single one cannot block the others.
-        let accounts: Vec<Arc<Account>> = intake.accounts.lock().values().filter_map(Weak::upgrade).collect();
+        let accounts: Vec<Arc<IntakeAccount>> = intake.accounts.lock().values().filter_map(Weak::upgrade).collect();
         let all: usize = accounts.iter().map(|account| account.usage.draining(intake).min(intake.limit)).sum();
         all / 2 >= intake.limit
     }
@@ -140,7 +140,7 @@ impl Account {
     }
 }
 
-impl Drop for Account {
+impl Drop for IntakeAccount {
     fn drop(&mut self) {
         debug_assert_eq!(self.usage.sum(), 0, "a charge has outlived its account");
         self.intake.tenants.fetch_sub(usize::from(!self.vhost.is_empty()), Relaxed);
@@ -156,13 +156,13 @@ impl Drop for Account {
 /// Bytes that count against an account and its node until this is dropped.
 #[derive(Debug)]
 pub(super) struct Charge {
-    pub account: Arc<Account>,
+    pub account: Arc<IntakeAccount>,
     pub kind: Kind,
     bytes: usize,
 }
 
 impl Charge {
-    pub fn new(account: &Arc<Account>, kind: Kind, bytes: usize) -> Self {
+    pub fn new(account: &Arc<IntakeAccount>, kind: Kind, bytes: usize) -> Self {
         let mut charge = Charge { account: Arc::clone(account), kind, bytes: 0 };
         charge.set(bytes);
         charge
@@ -170,7 +170,7 @@ impl Charge {
 
     /// Charges a message for a paused queue. It counts for at most the limit, so that one message alone never holds up
     /// others.
-    pub fn paused(account: &Arc<Account>, bytes: usize) -> Self {
+    pub fn paused(account: &Arc<IntakeAccount>, bytes: usize) -> Self {
         Charge::new(account, Kind::Paused, bytes.min(account.intake.limit))
     }
 
@@ -201,7 +201,7 @@ pub struct MessageCharge {
 }
 
 impl MessageCharge {
-    pub(super) fn new(account: &Arc<Account>, bytes: usize) -> Self {
+    pub(super) fn new(account: &Arc<IntakeAccount>, bytes: usize) -> Self {
         MessageCharge { bytes, charge: Mutex::new(Charge::new(account, Kind::Unconfirmed, bytes)) }
     }
 
@@ -222,7 +222,7 @@ pub struct UnsentCharge(Charge);
 
 impl UnsentCharge {
     /// A charge of no bytes.
-    pub fn new(account: &Arc<Account>) -> Self {
+    pub fn new(account: &Arc<IntakeAccount>) -> Self {
         UnsentCharge(Charge::new(account, Kind::Unsent, 0))
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use warren_env::time::Instant;
 
-use super::account::{Account, Charge, Kind};
+use super::account::{Charge, IntakeAccount, Kind};
 use super::turns::{ClaimId, STALL_TIMEOUT, Verdict};
 use super::{ALLOWANCE, LARGE, SMALL_READ};
 
@@ -35,7 +35,7 @@ pub struct Held {
 #[error("an incomplete message stalled for {CLOSE_TIMEOUT:?} while other clients waited for its memory")]
 pub struct Stalled;
 
-/// One connection's use of an [`Account`]. The default has none, and admits everything.
+/// One connection's use of an [`IntakeAccount`]. The default has none, and admits everything.
 #[derive(Debug, Default)]
 pub struct Inflow {
     buffers: Option<Charge>,
@@ -56,12 +56,12 @@ enum State {
 
 impl Inflow {
     /// For a request that holds nothing yet.
-    pub fn new(account: &Arc<Account>) -> Self {
+    pub fn new(account: &Arc<IntakeAccount>) -> Self {
         Inflow { buffers: Some(Charge::new(account, Kind::Buffers, 0)), connection: None, state: State::Small }
     }
 
     /// For the connection with this id, which may also have transactions.
-    pub fn of_connection(account: &Arc<Account>, connection: u64) -> Self {
+    pub fn of_connection(account: &Arc<IntakeAccount>, connection: u64) -> Self {
         Inflow { connection: Some(connection), ..Inflow::new(account) }
     }
 
@@ -168,7 +168,7 @@ struct IncompleteInput {
 }
 
 impl IncompleteInput {
-    fn new(account: &Arc<Account>) -> Box<Self> {
+    fn new(account: &Arc<IntakeAccount>) -> Box<Self> {
         let wake = Arc::new(Notify::new());
         let id = account.intake.turns.lock().add(Arc::clone(&wake), Instant::now());
         Box::new(IncompleteInput {

@@ -1,5 +1,5 @@
 //! Bounds the memory for data that clients send to a node: read buffers, incomplete messages, open transactions, and
-//! large messages until their queues have replied. Each byte is charged to the [`Account`] of a virtual host.
+//! large messages until their queues have replied. Each byte is charged to the [`IntakeAccount`] of a virtual host.
 //!
 //! A single virtual host may fill the budget. A virtual host that holds little has a reserve beyond the budget, so the
 //! following restrictions affect only those that hold much:
@@ -29,7 +29,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-pub use account::Account;
+pub use account::IntakeAccount;
 use account::{Kind, Usage};
 pub use account::{MessageCharge, UnsentCharge};
 pub use inflow::{Held, Inflow, Stalled};
@@ -51,7 +51,7 @@ pub struct Intake {
     /// The sum of all accounts.
     usage: Usage,
     /// The accounts by virtual host. Dropping an account takes this lock, so none may be dropped while it is held.
-    accounts: Mutex<BTreeMap<Arc<str>, Weak<Account>>>,
+    accounts: Mutex<BTreeMap<Arc<str>, Weak<IntakeAccount>>>,
     /// The number of accounts that belong to a virtual host. Every batch of publishes reads this, so it takes no lock.
     tenants: AtomicUsize,
     turns: Mutex<IntakeScheduler>,
@@ -71,13 +71,13 @@ impl Intake {
     }
 
     /// The account of a virtual host. The empty name stands for requests that belong to none.
-    pub fn account(self: &Arc<Self>, vhost: &str) -> Arc<Account> {
+    pub fn account(self: &Arc<Self>, vhost: &str) -> Arc<IntakeAccount> {
         let mut accounts = self.accounts.lock();
         if let Some(account) = accounts.get(vhost).and_then(Weak::upgrade) {
             return account;
         }
 
-        let account = Arc::new(Account::new(Arc::clone(self), vhost.into()));
+        let account = Arc::new(IntakeAccount::new(Arc::clone(self), vhost.into()));
         accounts.insert(Arc::clone(&account.vhost), Arc::downgrade(&account));
         account
     }
@@ -99,7 +99,7 @@ impl Intake {
 
     /// The bytes that spools have moved to disk because they did not fit in memory.
     pub fn on_disk(&self) -> u64 {
-        let accounts: Vec<Arc<Account>> = self.accounts.lock().values().filter_map(Weak::upgrade).collect();
+        let accounts: Vec<Arc<IntakeAccount>> = self.accounts.lock().values().filter_map(Weak::upgrade).collect();
         accounts.iter().map(|account| account.disk.bytes()).sum()
     }
 

@@ -14,7 +14,7 @@ use warren_queues::outbox::{Envelope, Letter, Stamp};
 
 use super::link::BATCH;
 use super::source::Span;
-use super::window::Window;
+use super::window::EnvelopeWindow;
 
 /// The most envelopes that wait to be sent. Routing stops when one batch is waiting, but two more batches may already
 /// have been routed by then.
@@ -131,9 +131,9 @@ impl<C: Clone> Pipeline<C> {
     }
 
     /// How many more envelopes may be sent now.
-    pub fn room(&self, window: Window, now: Instant) -> usize {
+    pub fn room(&self, window: EnvelopeWindow, now: Instant) -> usize {
         let room = self.room_by_count(window.envelopes, now);
-        if window.bytes == Window::WIDE.bytes {
+        if window.bytes == EnvelopeWindow::WIDE.bytes {
             return room;
         }
 
@@ -290,7 +290,7 @@ mod tests {
 
     /// Reads and sends all that may go. Returns each number with its floor.
     fn send(pipeline: &mut Pipeline<()>, now: Instant) -> Vec<(u64, u64)> {
-        let room = pipeline.room(Window { envelopes: WINDOW, ..Window::WIDE }, now);
+        let room = pipeline.room(EnvelopeWindow { envelopes: WINDOW, ..EnvelopeWindow::WIDE }, now);
         let contents = pipeline.unread().take(room).map(|_| Some(())).collect();
         pipeline.fill(contents);
         (0..room).filter_map(|_| pipeline.send()).map(|(stamp, ())| (stamp.seq, stamp.floor)).collect()

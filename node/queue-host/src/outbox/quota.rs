@@ -12,7 +12,7 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use warren_memory::budget::Pools;
 use warren_memory::intake::LARGE;
 
-use crate::queue_rpc::protocol::Room;
+use crate::queue_rpc::protocol::BatchRoom;
 
 /// Bytes that a queue with nothing unconfirmed may send although the pool is empty.
 const RESERVE: usize = 8 << 10;
@@ -44,7 +44,7 @@ impl Grant {
             }
         }
 
-        let mut room = Room::new(self.permit.as_ref().map_or(RESERVE, OwnedSemaphorePermit::num_permits));
+        let mut room = BatchRoom::new(self.permit.as_ref().map_or(RESERVE, OwnedSemaphorePermit::num_permits));
         self.count = costs.take_while(|cost| room.take(*cost)).count();
     }
 }
@@ -102,7 +102,7 @@ impl Quota {
         }
 
         // While memory is scarce, a queue gets only a small grant until its target has shown that it replies.
-        let mut room = Room::new(match (scarce, self.probed) {
+        let mut room = BatchRoom::new(match (scarce, self.probed) {
             (false, _) => LARGE,
             (true, true) => (available / 8).clamp(RESERVE, LARGE),
             (true, false) => RESERVE,

@@ -12,15 +12,15 @@ const WINDOWS_PER_LIMIT: u64 = 10;
 const MIN_ENVELOPES: u64 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Window {
+pub(super) struct EnvelopeWindow {
     pub envelopes: usize,
     /// Bytes of bodies. The envelope that passes this number is still sent.
     pub bytes: u64,
 }
 
-impl Window {
+impl EnvelopeWindow {
     /// For a target without a limit. The quota and the session bound the bytes.
-    pub const WIDE: Window = Window { envelopes: 2 * BATCH, bytes: u64::MAX };
+    pub const WIDE: EnvelopeWindow = EnvelopeWindow { envelopes: 2 * BATCH, bytes: u64::MAX };
 
     /// `prefetch` is the configured window of dead letters that count towards a limit, or that their target may refuse.
     pub fn new(strategy: Strategy, prefetch: u32, target: Option<&QuorumSettings>) -> Self {
@@ -29,23 +29,23 @@ impl Window {
         });
         let envelopes = match strategy {
             // What a full target refuses is dropped, so a narrow window would only lose more of a burst.
-            Strategy::AtMostOnce => return Window::WIDE,
-            Strategy::Wait if limited.is_none() => return Window::WIDE,
+            Strategy::AtMostOnce => return EnvelopeWindow::WIDE,
+            Strategy::Wait if limited.is_none() => return EnvelopeWindow::WIDE,
             Strategy::Wait | Strategy::AtLeastOnce => prefetch.max(1) as usize,
-            Strategy::Release(_) | Strategy::Result => Window::WIDE.envelopes,
+            Strategy::Release(_) | Strategy::Result => EnvelopeWindow::WIDE.envelopes,
         };
-        let usual = Window { envelopes, ..Window::WIDE };
+        let usual = EnvelopeWindow { envelopes, ..EnvelopeWindow::WIDE };
 
         let Some(QuorumSettings { config, classic_rules, options, .. }) = limited else { return usual };
 
         // These queues decide for each publish whether it fits. They could refuse one result and take the next, so they
         // get one at a time.
         if classic_rules.is_some() || options.schedule_ids {
-            return if strategy == Strategy::Result { Window { envelopes: 1, ..usual } } else { usual };
+            return if strategy == Strategy::Result { EnvelopeWindow { envelopes: 1, ..usual } } else { usual };
         }
 
         let share = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| limit / WINDOWS_PER_LIMIT);
-        Window {
+        EnvelopeWindow {
             envelopes: share(config.max_length).max(MIN_ENVELOPES).min(envelopes as u64) as usize,
             bytes: share(config.max_length_bytes),
         }

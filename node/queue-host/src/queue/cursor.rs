@@ -20,7 +20,7 @@ use warren_raft::runtime::HostError;
 use super::classic::ClassicSource;
 use super::hosts::QueueHosts;
 use super::machine::GroupMachine;
-use crate::queue_rpc::protocol::{Body, Delivery, QueueReply, QueueRequest, Room, load_bodies};
+use crate::queue_rpc::protocol::{BatchRoom, Body, Delivery, QueueReply, QueueRequest, load_bodies};
 use crate::queue_rpc::router::{QUEUE_TIMEOUT, QueueRouter};
 
 /// Messages that are read at once. Each may have headers of unknown size.
@@ -115,7 +115,7 @@ impl Cursor {
     #[warren_env::boxed]
     pub async fn page(&mut self, limit: usize, bytes: usize) -> Result<Vec<(u64, Bytes)>, CursorError> {
         loop {
-            let mut room = Room::new(bytes);
+            let mut room = BatchRoom::new(bytes);
             let unread = self.unread(limit).await?.into_iter().take_while(|(_, size)| room.take(*size));
             let unread: Vec<Delivery> = unread.map(|(message, _)| message).collect();
             let Some(last) = unread.last().map(|message| message.msg_id) else { return Ok(Vec::new()) };

@@ -374,15 +374,15 @@ pub const DELIVERY_BYTES: usize = 128_000;
 
 /// A byte limit for a batch of messages. The first message always fits, so that a large one cannot block progress.
 #[derive(Debug)]
-pub struct Room {
+pub struct BatchRoom {
     left: usize,
     used: bool,
 }
 
-impl Room {
+impl BatchRoom {
     /// Room for `bytes`.
     pub fn new(bytes: usize) -> Self {
-        Room { left: bytes, used: false }
+        BatchRoom { left: bytes, used: false }
     }
 
     /// Counts `bytes`, and returns whether they fit.

@@ -16,7 +16,7 @@ use warren_proto::ids::GroupId;
 use super::StandbyError;
 use super::resting::RestingCopies;
 use super::sink::{GroupSteps, Leaders};
-use super::window::Window;
+use super::window::ReplyWindow;
 use super::wire::{Action, Fetch, RestSession, Round, Status, Step, Update, Updates};
 use crate::queue::hosts::QueueHosts;
 
@@ -117,7 +117,7 @@ impl Tracker {
 pub struct Copier {
     hosts: Arc<QueueHosts>,
     epoch: u64,
-    window: Window,
+    window: ReplyWindow,
     trackers: BTreeMap<GroupId, Tracker>,
     resting: RestingCopies,
     complete_ms: u64,
@@ -130,7 +130,7 @@ impl Copier {
         Copier {
             hosts,
             epoch,
-            window: Window::default(),
+            window: ReplyWindow::default(),
             trackers: BTreeMap::new(),
             resting: RestingCopies::new(warren_env::random::id()),
             complete_ms: 0,

@@ -19,7 +19,7 @@ use super::calls::READ_UPDATES;
 use super::feed::{Allowance, Feed};
 use super::resting::{digest, is_level};
 use super::transfer::Offer;
-use super::window::Window;
+use super::window::ReplyWindow;
 use super::wire::{Fetch, Head, RestSession, Status, Update, Updates};
 use super::{Content, Image, SizeIndex, StandbyContext, StandbyError, lead_ms};
 use crate::queue::hosts::QueueHosts;
@@ -176,7 +176,7 @@ impl QueueHosts {
         self.limit_lags(&led).await;
 
         let room_bytes = request.room_bytes.min(self.reply_room_bytes());
-        let bytes = Window(request.window_bytes).within(room_bytes, self.cluster_nodes().len());
+        let bytes = ReplyWindow(request.window_bytes).within(room_bytes, self.cluster_nodes().len());
         let mut for_feeds = Allowance(bytes);
         let mut for_transfers = Allowance(bytes);
         for (copy, member) in led {

@@ -10,15 +10,15 @@ const ROUND_MS: u64 = 1000;
 /// The bytes that one node may add to a reply from its feeds. Transfers get the same amount separately, so that neither
 /// starves the other.
 #[derive(Clone, Copy)]
-pub(super) struct Window(pub u64);
+pub(super) struct ReplyWindow(pub u64);
 
-impl Default for Window {
+impl Default for ReplyWindow {
     fn default() -> Self {
-        Window(MIN_BYTES)
+        ReplyWindow(MIN_BYTES)
     }
 }
 
-impl Window {
+impl ReplyWindow {
     /// The window for the next round. It grows only if this round's reply was about full, and shrinks if the round took
     /// longer than [`ROUND_MS`].
     pub fn next(self, copied_bytes: u64, took: Duration) -> Self {
@@ -26,7 +26,7 @@ impl Window {
         // each step.
         let most = if copied_bytes >= self.0 / 2 { 2 * self.0 } else { self.0 };
         let timely = self.0 * ROUND_MS / (took.as_millis() as u64).max(1);
-        Window(timely.min(most).clamp(MIN_BYTES, MAX_BYTES))
+        ReplyWindow(timely.min(most).clamp(MIN_BYTES, MAX_BYTES))
     }
 
     /// The window's size, reduced so that the parts of all `nodes` fit into `room_bytes`. There is always room for one
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     /// The window in MiB after some rounds over a round trip of 100 ms.
-    fn settled(mut window: Window, waiting_bytes: u64, mib_per_second: u64) -> u64 {
+    fn settled(mut window: ReplyWindow, waiting_bytes: u64, mib_per_second: u64) -> u64 {
         for _ in 0..10 {
             let bytes = window.0.min(waiting_bytes);
             window = window.next(bytes, Duration::from_millis(100 + bytes * 1000 / (mib_per_second << 20)));
@@ -52,13 +52,13 @@ mod tests {
     #[test]
     fn the_window_follows_the_speed_of_the_link_and_grows_only_if_it_is_used() {
         for start in [MIN_BYTES, MAX_BYTES] {
-            assert_eq!([1, 15, 500].map(|rate| settled(Window(start), u64::MAX, rate)), [4, 13, 32]);
+            assert_eq!([1, 15, 500].map(|rate| settled(ReplyWindow(start), u64::MAX, rate)), [4, 13, 32]);
         }
-        assert_eq!(settled(Window::default(), 1000, 500), 4);
+        assert_eq!(settled(ReplyWindow::default(), 1000, 500), 4);
     }
 
     #[test]
     fn a_reply_fits_the_memory_for_it_whatever_was_asked() {
-        assert_eq!([0, 30 << 20, u64::MAX].map(|room| Window(u64::MAX).within(room, 5)), [1, 3 << 20, 32 << 20]);
+        assert_eq!([0, 30 << 20, u64::MAX].map(|room| ReplyWindow(u64::MAX).within(room, 5)), [1, 3 << 20, 32 << 20]);
     }
 }

@@ -280,7 +280,7 @@ pub(super) struct TransferStatus {
 pub(super) struct Fetch {
     #[prost(message, repeated, tag = "1")]
     pub copies: Vec<Status>,
-    /// The standby's [window](super::window::Window).
+    /// The standby's [window](super::window::ReplyWindow).
     #[prost(uint64, tag = "2")]
     pub window_bytes: u64,
     /// The memory that the standby has for the whole reply.

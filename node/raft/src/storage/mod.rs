@@ -90,7 +90,7 @@ use shared::SharedBlobs;
 use space::Space;
 use sync_latency::SyncLatency;
 pub use wal_loss::lacks_wal;
-use wal_room::Room;
+use wal_room::WalRoom;
 
 /// A segment's counters, by which upkeep decides when to copy or drop it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -132,7 +132,7 @@ struct Writer {
     sweep: bool,
     /// When RocksDB was last asked for background errors.
     errors_checked: Instant,
-    room: Room,
+    room: WalRoom,
 }
 
 impl Writer {
@@ -226,7 +226,7 @@ impl RocksStore {
                 failed: None,
                 sweep: true,
                 errors_checked: now,
-                room: Room::default(),
+                room: WalRoom::default(),
             }),
             groups: RwLock::new(recovered.groups),
             upkeep: Mutex::new(()),

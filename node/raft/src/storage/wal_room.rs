@@ -25,7 +25,7 @@ const PAGE: usize = 4 << 10;
 
 /// An estimate of the room in the current write-ahead log file.
 #[derive(Default)]
-pub(super) struct Room {
+pub(super) struct WalRoom {
     file: Option<File>,
     /// Bytes of records, with their headers.
     written: usize,
@@ -35,7 +35,7 @@ pub(super) struct Room {
     typical: usize,
 }
 
-impl Room {
+impl WalRoom {
     /// Counts a record with a payload of this size.
     pub fn wrote(&mut self, payload: usize) {
         // The headers of small records add up to more than the low-water mark.
@@ -47,7 +47,7 @@ impl Room {
 
     /// Notes that RocksDB has switched to a new file.
     pub fn moved(&mut self) {
-        *self = Room { typical: self.typical, ..Room::default() };
+        *self = WalRoom { typical: self.typical, ..WalRoom::default() };
     }
 
     /// Whether zeroes are to be appended.

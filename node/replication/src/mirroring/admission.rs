@@ -36,19 +36,19 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Bytes of disk space and of memory on one node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Room {
+struct ConversionRoom {
     disk: u64,
     memory: u64,
 }
 
-impl Room {
-    fn holds(self, need: Room) -> bool {
+impl ConversionRoom {
+    fn holds(self, need: ConversionRoom) -> bool {
         // An empty queue needs no disk space, but is not converted on a node that has none to spare.
         need.disk < self.disk && need.memory < self.memory
     }
 
-    fn plus(self, other: Room) -> Room {
-        Room { disk: self.disk.saturating_add(other.disk), memory: self.memory.saturating_add(other.memory) }
+    fn plus(self, other: ConversionRoom) -> ConversionRoom {
+        ConversionRoom { disk: self.disk.saturating_add(other.disk), memory: self.memory.saturating_add(other.memory) }
     }
 }
 
@@ -56,24 +56,24 @@ impl Room {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Report {
     /// What it can spare.
-    spare: Room,
+    spare: ConversionRoom,
     /// What its admitted conversions may take on each node.
-    claimed: Room,
+    claimed: ConversionRoom,
 }
 
 /// What the fullest node can spare once all claims are met.
-fn unclaimed(reports: &[Report]) -> Room {
-    let claimed = reports.iter().fold(Room::default(), |sum, report| sum.plus(report.claimed));
-    let least = |of: fn(Room) -> u64| {
+fn unclaimed(reports: &[Report]) -> ConversionRoom {
+    let claimed = reports.iter().fold(ConversionRoom::default(), |sum, report| sum.plus(report.claimed));
+    let least = |of: fn(ConversionRoom) -> u64| {
         reports.iter().map(|report| of(report.spare)).min().unwrap_or_default().saturating_sub(of(claimed))
     };
-    Room { disk: least(|room| room.disk), memory: least(|room| room.memory) }
+    ConversionRoom { disk: least(|room| room.disk), memory: least(|room| room.memory) }
 }
 
 /// The conversions that this node has admitted.
 #[derive(Default)]
 pub(super) struct Admissions {
-    claims: Mutex<BTreeMap<GroupId, Room>>,
+    claims: Mutex<BTreeMap<GroupId, ConversionRoom>>,
     /// Locked throughout an admission, so that two queues of this node do not refuse each other.
     survey: tokio::sync::Mutex<Survey>,
 }
@@ -81,7 +81,7 @@ pub(super) struct Admissions {
 #[derive(Default)]
 struct Survey {
     /// `None` if too few nodes were in service.
-    room: Option<Room>,
+    room: Option<ConversionRoom>,
     taken_at: Option<Instant>,
     warned_at: Option<Instant>,
 }
@@ -147,11 +147,14 @@ impl Mirroring {
     }
 
     /// What one replica of a queue takes. `None` if the queue does not run here.
-    async fn need_of(&self, group: GroupId) -> Option<Room> {
+    async fn need_of(&self, group: GroupId) -> Option<ConversionRoom> {
         let extent = Extent::of_source(Handover::ToLog, group, &self.classic, None).await.ok()?;
         let (_, stats) = self.classic.stats(Some(&[group])).pop()?;
         let bytes = extent.bytes + stats.dead_bytes + (extent.messages + stats.dead) * MESSAGE_OVERHEAD;
-        Some(Room { disk: DISK_FACTOR * bytes, memory: REPLICA_MEMORY + extent.memory(Handover::ToLog) as u64 })
+        Some(ConversionRoom {
+            disk: DISK_FACTOR * bytes,
+            memory: REPLICA_MEMORY + extent.memory(Handover::ToLog) as u64,
+        })
     }
 
     /// Asks the nodes in service for the room that they have for `group`.
@@ -179,7 +182,7 @@ impl Mirroring {
         let claimed = {
             let claims = self.admissions.claims.lock();
             let others = claims.iter().filter(|(group, _)| Some(**group) != except);
-            others.fold(Room::default(), |sum, (_, need)| sum.plus(*need))
+            others.fold(ConversionRoom::default(), |sum, (_, need)| sum.plus(*need))
         };
 
         // Measure the free space anew, since the disk alarm's last measurement can be seconds old.
@@ -189,11 +192,11 @@ impl Mirroring {
         let free = measured.ok().flatten().or(stats.disk_free).unwrap_or(u64::MAX);
 
         let usable = stats.memory_limit - stats.memory_limit / MEMORY_MARGIN_DIVISOR;
-        let spare = Room {
+        let spare = ConversionRoom {
             disk: stats.disk_above_limit(free).saturating_sub(DISK_MARGIN),
             memory: usable.saturating_sub(stats.memory_used.unwrap_or_default()),
         };
-        Report { spare: if self.alarms.own().is_empty() { spare } else { Room::default() }, claimed }
+        Report { spare: if self.alarms.own().is_empty() { spare } else { ConversionRoom::default() }, claimed }
     }
 }
 
@@ -203,7 +206,7 @@ mod tests {
 
     #[test]
     fn the_fullest_node_must_hold_the_claims_of_all_nodes() {
-        let room = |disk, memory| Room { disk, memory };
+        let room = |disk, memory| ConversionRoom { disk, memory };
         let reports = [
             Report { spare: room(1000, 50), claimed: room(100, 10) },
             Report { spare: room(400, 90), claimed: room(200, 0) },

@@ -18,7 +18,7 @@ use super::Relocations;
 use super::commands::RelocationError;
 use super::proposal::{PlannedMove, Proposal, describe};
 use super::survey::Survey;
-use super::window::Window;
+use super::window::MoveWindow;
 use crate::placement::REDUNDANT;
 use crate::placement::model::hosts;
 use crate::placement::planner::Move;
@@ -90,7 +90,7 @@ fn is_due(last: Option<Instant>, interval: Duration) -> bool {
 struct Moves {
     /// Each returns how long its move took.
     tasks: JoinSet<(GroupId, Result<Duration, MemberError>)>,
-    window: Window,
+    window: MoveWindow,
     running: BTreeMap<GroupId, ReplicaMove>,
     /// The moves whose last attempt has failed.
     failed: BTreeMap<GroupId, MemberError>,

@@ -19,17 +19,17 @@ const SMALL_BYTES: u64 = 256 << 10;
 /// The most bytes that all moves have together, unless there is only one.
 const MAX_BYTES: u64 = 32 << 20;
 
-pub(super) struct Window {
+pub(super) struct MoveWindow {
     moves: usize,
 }
 
-impl Default for Window {
+impl Default for MoveWindow {
     fn default() -> Self {
-        Window { moves: MIN_MOVES }
+        MoveWindow { moves: MIN_MOVES }
     }
 }
 
-impl Window {
+impl MoveWindow {
     /// Whether a move of `bytes` may start beside moves of the `running` sizes.
     pub fn admits(&self, running: &[u64], bytes: u64) -> bool {
         let all = || running.iter().copied().chain([bytes]);
@@ -49,13 +49,13 @@ impl Window {
 mod tests {
     use super::*;
 
-    fn at_once(window: &Window, bytes: u64) -> usize {
+    fn at_once(window: &MoveWindow, bytes: u64) -> usize {
         (0..1000).take_while(|count| window.admits(&vec![bytes; *count], bytes)).count()
     }
 
     #[test]
     fn small_moves_run_in_bulk_and_a_huge_one_runs_alone() {
-        let window = Window::default();
+        let window = MoveWindow::default();
         assert_eq!([0, 256 << 10, 1 << 20, 16 << 20, 1 << 30].map(|bytes| at_once(&window, bytes)), [16, 16, 4, 2, 1]);
         assert!(window.admits(&[1 << 20; 4], 0));
         assert!(!window.admits(&[1 << 30], 0));
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn quick_moves_widen_the_window_and_slow_or_failed_ones_narrow_it() {
-        let mut window = Window::default();
+        let mut window = MoveWindow::default();
         for setback in [Some(SLOW_MOVE), None] {
             (0..200).for_each(|_| window.adjust(Some(Duration::ZERO)));
             assert_eq!(at_once(&window, 0), 128);

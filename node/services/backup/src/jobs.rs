@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
-use warren_broker::access::Account;
+use warren_broker::access::UserAccount;
 use warren_broker::alarms::Work;
 use warren_management::{Code, Error as NodeError};
 
@@ -87,7 +87,7 @@ struct Local {
     runtime: Handle,
     /// The directory that the tool writes to, if it creates a backup on the node's own disk.
     fills: Option<PathBuf>,
-    account: Option<Account>,
+    account: Option<UserAccount>,
 }
 
 impl Local {

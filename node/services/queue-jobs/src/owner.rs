@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
-use warren_broker::access::{Account, Permission, Principal, Resource};
+use warren_broker::access::{Permission, Principal, Resource, UserAccount};
 use warren_broker::events::Requester;
 use warren_management::Actor;
 use warren_metastore::projections::QueueTarget;
@@ -17,7 +17,7 @@ pub struct Owner {
     pub is_administrator: bool,
     /// Its permissions are in the metadata, where every node can check them.
     is_internal: bool,
-    account: Option<Account>,
+    account: Option<UserAccount>,
     /// When its token expires, by the wall clock in ms. The same goes for this.
     expires_at: Option<u64>,
     /// The client that started the job, for the history.

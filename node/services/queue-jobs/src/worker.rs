@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use warren_broker::Broker;
 use warren_broker::alarms::Work;
 use warren_broker::defect::Defect;
-use warren_broker::moves::{Moved, Mover, Put, Room};
+use warren_broker::moves::{Moved, Mover, Put, QueueRoom};
 use warren_broker::operations::admin::check_unprotected;
 use warren_broker::queue::cursor::Cursor;
 use warren_management::history::Operation;
@@ -95,7 +95,7 @@ struct Batch {
     /// One for each id, unless they are to be deleted.
     copies: Vec<Outgoing>,
     /// What the copies leave in their targets.
-    rooms: BTreeMap<Arc<str>, Room>,
+    rooms: BTreeMap<Arc<str>, QueueRoom>,
 }
 
 /// What the cursor does at a message.
@@ -252,7 +252,7 @@ impl Worker {
         let queue = || target.name.to_string();
         let room = match batch.rooms.entry(Arc::clone(&target.name)) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(place) => match Room::of(&self.broker, target).await {
+            Entry::Vacant(place) => match QueueRoom::of(&self.broker, target).await {
                 Ok(room) => place.insert(room),
                 Err(_) => return Err(self.sender.give_up(target, Skip::Unavailable { queue: queue() })),
             },

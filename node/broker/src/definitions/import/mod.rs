@@ -30,7 +30,7 @@ use warren_metastore::tree::{AbortCode, MetaError};
 
 use super::document::{self, Document};
 use super::queue_arguments::Patches;
-use crate::access::{Account, Revoked};
+use crate::access::{Revoked, UserAccount};
 use crate::changes::{Mode, Refusal};
 use crate::node::Broker;
 use crate::operations::admin::AdminError;
@@ -141,7 +141,7 @@ struct Run<'a> {
     target: Target<'a>,
     actor: &'a Actor,
     /// The account from which the actor's rights come, as it was when the import began.
-    account: Mutex<Option<Account>>,
+    account: Mutex<Option<UserAccount>>,
     count: &'a Count,
     mode: Mode,
     updated: Mutex<Vec<Plan>>,

@@ -21,7 +21,7 @@ use warren_error::{BrokerError, Failure};
 use warren_raft::failpoint;
 
 use super::LARGE;
-use super::account::{Account, Charge, Kind};
+use super::account::{Charge, IntakeAccount, Kind};
 pub(super) use disk::DiskAccount;
 pub use disk::SpoolDirectory;
 use disk::SpoolFile;
@@ -39,7 +39,7 @@ pub struct SpoolOwner {
     /// The node's place for the files.
     pub directory: Arc<SpoolDirectory>,
     /// The account of the virtual host that is charged for the spool.
-    pub account: Arc<Account>,
+    pub account: Arc<IntakeAccount>,
     /// The id of the connection. While disk space is short, one connection of the virtual host may keep writing, and
     /// all its spools share that right.
     pub connection: u64,

@@ -31,7 +31,7 @@ use super::pipeline::{self, Pipeline};
 use super::reader::Reader;
 use super::registry::{Registration, Status};
 use super::source::{Page, Query, Source, Span, Strategy, Summary};
-use super::window::Window;
+use super::window::EnvelopeWindow;
 use crate::dead_letter::{DeadLetters, DropCause};
 use crate::queue::group::GateTotals;
 use crate::queue_rpc::protocol::QueueEvent;
@@ -101,7 +101,7 @@ struct Worker {
     /// The target and number of each unconfirmed envelope.
     tokens: FxHashMap<Token, (GroupId, u64)>,
     /// The window of each target. It follows from the metadata and the strategy, and is forgotten when they change.
-    windows: FxHashMap<GroupId, Window>,
+    windows: FxHashMap<GroupId, EnvelopeWindow>,
     /// The metadata generation at the last tick.
     generation: u64,
 }

@@ -15,7 +15,7 @@ use crate::dead_letter::DropCause;
 use crate::outbox::pipeline::MIN_BACKOFF;
 use crate::outbox::reader::CHUNK;
 use crate::outbox::source::Strategy;
-use crate::outbox::window::Window;
+use crate::outbox::window::EnvelopeWindow;
 use crate::queue_rpc::restarts::HomeStatus;
 use crate::session::confirms::{Cause, Token};
 
@@ -51,7 +51,7 @@ impl Worker {
         let window = *self.windows.entry(target).or_insert_with(|| {
             let router = &self.cx.router;
             let settings = router.metadata().quorum_settings(target);
-            Window::new(strategy, router.settings.dead_letter_prefetch, settings.as_ref())
+            EnvelopeWindow::new(strategy, router.settings.dead_letter_prefetch, settings.as_ref())
         });
         self.pipelines.get(&target).map_or(0, |pipeline| pipeline.room(window, Instant::now()))
     }

@@ -11,7 +11,7 @@ use warren_proto::table::FieldTable;
 use warren_queues::quorum::Handling;
 
 use super::queue::{ClassicQueue, Phase, State};
-use crate::queue_rpc::protocol::Room;
+use crate::queue_rpc::protocol::BatchRoom;
 
 /// The most messages and bytes that are read for their keys before the queue is locked again.
 const PAGE_MESSAGES: usize = 1024;
@@ -70,7 +70,7 @@ impl ClassicQueue {
         // Skip a message that cannot be read. The error is reported when the message is delivered.
         let mut reader = self.cx.store.reader(self.record.group);
         let mut key_at = |position| handling(&reader.read(position).ok()??).key;
-        let mut room = Room::new(PAGE_BYTES);
+        let mut room = BatchRoom::new(PAGE_BYTES);
         let page = page.iter().take_while(|entry| room.take(entry.size()));
         let keys: Vec<_> = page.map(|entry| (entry.position, key_at(entry.position))).collect();
         let end = keys.last()?.0 + 1;

@@ -9,7 +9,7 @@ use warren_queues::classic::{Assigned, Machine};
 use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 
 use super::queue::{ClassicQueue, Phase};
-use crate::queue_rpc::protocol::{Body, BodySource, DELIVERY_BYTES, Delivery, QueueEvent, Room};
+use crate::queue_rpc::protocol::{BatchRoom, Body, BodySource, DELIVERY_BYTES, Delivery, QueueEvent};
 
 /// Bytes that one operation takes from the cache. The rest is read as fast as its receivers take it.
 const EAGER_BYTES: usize = 2 << 20;
@@ -48,7 +48,7 @@ impl ClassicQueue {
 
         let mut rest = &deliver.messages[..];
         while !rest.is_empty() {
-            let mut room = Room::new(DELIVERY_BYTES);
+            let mut room = BatchRoom::new(DELIVERY_BYTES);
             let (now, later) = rest.split_at(rest.iter().take_while(|message| room.take(message.entry.size())).count());
             let messages = now.iter().map(|message| bodies.delivery(*message)).collect();
             let tag = deliver.tag.clone();
@@ -62,7 +62,7 @@ impl ClassicQueue {
     pub(super) fn redeliver(self: &Arc<Self>, machine: &Machine, id: ConsumerId, from_msg_id: u64) {
         let consumer = ConsumerRef::Id(id.clone());
         let key = Reference(machine.subscription(&consumer).map_or(0, |key| key.0));
-        let mut room = Room::new(DELIVERY_BYTES);
+        let mut room = BatchRoom::new(DELIVERY_BYTES);
         let mut bodies = self.bodies();
         let held = machine.held(&consumer, from_msg_id).take_while(|message| room.take(message.entry.size()));
         let messages = held.map(|message| bodies.delivery(message)).collect();

@@ -21,7 +21,7 @@ use super::journal::{Journal, Replay};
 use super::queue::{ClassicQueue, State};
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::unattended::UnattendedWatch;
-use crate::queue_rpc::protocol::{Delivery, QueueEvent, QueueStats, Room, ToQueue};
+use crate::queue_rpc::protocol::{BatchRoom, Delivery, QueueEvent, QueueStats, ToQueue};
 
 /// The queues that were recovered from the store.
 #[derive(Default)]
@@ -295,7 +295,7 @@ impl ClassicHost {
         let queue = self.get(group)?;
         let state = queue.state.lock();
         let mut bodies = queue.bodies();
-        let mut room = Room::new(PEEK_BYTES);
+        let mut room = BatchRoom::new(PEEK_BYTES);
         let entries = state.machine.peek().skip(offset).take(count).take_while(|entry| room.take(entry.size()));
         Some(entries.map(|entry| bodies.delivery(Assigned { msg_id: 0, entry })).collect())
     }
@@ -305,7 +305,7 @@ impl ClassicHost {
         let queue = self.get(group)?;
         let state = queue.state.lock();
         let mut bodies = queue.bodies();
-        let mut room = Room::new(PEEK_BYTES);
+        let mut room = BatchRoom::new(PEEK_BYTES);
         let oldest = |key: ConsumerKey| Some((key, state.machine.held(&ConsumerRef::Key(key), 0).next()?));
         let held = state.machine.consumers().filter_map(|consumer| oldest(consumer.key)).take(count);
         let held = held.take_while(|(_, message)| room.take(message.entry.size()));

@@ -8,7 +8,7 @@ use warren_queues::{ConsumerId, ConsumerRef, Deliver};
 use warren_raft::machine::GroupCx;
 
 use super::replica::Replica;
-use crate::queue_rpc::protocol::{Body, DELIVERY_BYTES, Delivery, QueueEvent, Room, ToSession};
+use crate::queue_rpc::protocol::{BatchRoom, Body, DELIVERY_BYTES, Delivery, QueueEvent, ToSession};
 
 impl Replica {
     /// Sends deliveries on, in events of a bounded size.
@@ -21,7 +21,7 @@ impl Replica {
             bodies.leaves_in_log = self.context.queue_transport.is_crowded(deliver.session.node)
                 || self.context.sessions.is_crowded(deliver.session);
 
-            let mut room = Room::new(DELIVERY_BYTES);
+            let mut room = BatchRoom::new(DELIVERY_BYTES);
             let fits = rest.iter().take_while(|m| room.take(m.size)).count();
             let (now, later) = rest.split_at(fits);
             let mut messages: Vec<_> = now.iter().map(|m| bodies.delivery(m)).collect();
@@ -44,7 +44,7 @@ impl Replica {
         let consumer = ConsumerRef::Id(ConsumerId { session, tag: tag.clone() });
         let key = self.queue.key_of(&consumer);
         let mut bodies = Bodies::new(cx, None);
-        let mut room = Room::new(DELIVERY_BYTES);
+        let mut room = BatchRoom::new(DELIVERY_BYTES);
         let messages =
             self.queue.held(&consumer, from_msg_id).take_while(|m| room.take(m.size)).map(|m| bodies.delivery(&m));
         let mut messages: Vec<_> = messages.collect();

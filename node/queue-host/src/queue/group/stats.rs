@@ -11,12 +11,12 @@ use super::QuorumMachine;
 use super::replica::Replica;
 use crate::queue::inspect::PEEK_BYTES;
 use crate::queue::pins::PinnedRanges;
-use crate::queue_rpc::protocol::{Body, ConsumerStats, Continuity, Delivery, QueueEvent, QueueStats, Room};
+use crate::queue_rpc::protocol::{BatchRoom, Body, ConsumerStats, Continuity, Delivery, QueueEvent, QueueStats};
 
 impl QuorumMachine {
     /// Up to `count` messages from `offset` on: the ready ones, and then those that wait.
     pub fn peek(&self, offset: usize, count: usize) -> Vec<Delivery> {
-        let mut room = Room::new(PEEK_BYTES);
+        let mut room = BatchRoom::new(PEEK_BYTES);
         let all = self.replica.queue.peek().chain(self.replica.queue.peek_waiting());
         let messages = all.skip(offset).take(count).take_while(|message| room.take(message.size));
         messages
@@ -31,7 +31,7 @@ impl QuorumMachine {
 
     /// The oldest unacknowledged message of each consumer that has one, for at most `count` consumers.
     pub fn peek_held(&self, count: usize) -> Vec<(ConsumerKey, Delivery)> {
-        let mut room = Room::new(PEEK_BYTES);
+        let mut room = BatchRoom::new(PEEK_BYTES);
         let oldest = |key: ConsumerKey| Some((key, self.replica.queue.held(&ConsumerRef::Key(key), 0).next()?));
         let held = self.replica.queue.consumers().filter_map(|consumer| oldest(consumer.key)).take(count);
         held.take_while(|(_, message)| room.take(message.size))
@@ -45,7 +45,7 @@ impl QuorumMachine {
 
     /// The sizes of up to `count` of the largest message groups, each with a message that has the group's name.
     pub fn largest_groups(&self, count: usize) -> Vec<(u64, Body)> {
-        let mut room = Room::new(PEEK_BYTES);
+        let mut room = BatchRoom::new(PEEK_BYTES);
         let describe = |GroupSize { messages, sample, .. }| {
             (messages, if room.take(sample.size) { Body::InLog(sample.reference, None) } else { Body::Gone })
         };

@@ -25,22 +25,23 @@ const MIN_LOAD: u64 = 256;
 /// A publish counts as one more small message for each multiple of this size.
 const BYTES_PER_MESSAGE: usize = 4096;
 
+/// The waits since the beginning of the current [`WINDOW`].
 #[derive(Debug)]
-struct Window {
+struct WaitInterval {
     since: Instant,
     waited: Duration,
 }
 
-impl Window {
+impl WaitInterval {
     fn new(now: Instant) -> Self {
-        Window { since: now, waited: Duration::ZERO }
+        WaitInterval { since: now, waited: Duration::ZERO }
     }
 
     /// Adds a wait that has just ended, which may close the window and open the next.
     fn add(&mut self, wait: Duration, now: Instant) -> Option<Closed> {
         self.waited += wait;
         let length = now.duration_since(self.since);
-        (length >= WINDOW).then(|| Closed { length, waited: std::mem::replace(self, Window::new(now)).waited })
+        (length >= WINDOW).then(|| Closed { length, waited: std::mem::replace(self, WaitInterval::new(now)).waited })
     }
 }
 
@@ -60,7 +61,7 @@ impl Closed {
 #[derive(Debug)]
 pub(in crate::queue_rpc) struct ReadWaits {
     pacing: Arc<Pacing>,
-    window: Window,
+    window: WaitInterval,
     /// The queue that is being read, and since when.
     current: Option<(Read, Instant)>,
     /// The queues that were read in this window.
@@ -79,7 +80,7 @@ struct Read {
 
 impl ReadWaits {
     pub fn new(pacing: Arc<Pacing>) -> Self {
-        ReadWaits { pacing, window: Window::new(Instant::now()), current: None, queues: Vec::new() }
+        ReadWaits { pacing, window: WaitInterval::new(Instant::now()), current: None, queues: Vec::new() }
     }
 
     /// A read begins. The wait goes on while what was read is handed over, until [`end`](Self::end).
@@ -123,7 +124,7 @@ pub(crate) struct AckWaits {
     /// A running total of the cost of applied entries: one for each publish, plus one for each `BYTES_PER_MESSAGE`
     /// bytes.
     load: u64,
-    window: Option<Window>,
+    window: Option<WaitInterval>,
 }
 
 /// The number of acknowledgements in one log entry, with the time and the value of `load` when it was proposed.
@@ -152,7 +153,7 @@ impl AckWaits {
         let now = Instant::now();
         let share = acks.count.min(depth.held) as f64 / depth.held as f64;
         let wait = now.duration_since(acks.since).mul_f64(share);
-        let closed = self.window.get_or_insert_with(|| Window::new(acks.since)).add(wait, now);
+        let closed = self.window.get_or_insert_with(|| WaitInterval::new(acks.since)).add(wait, now);
         closed.is_some_and(|closed| closed.is_significant(closed.waited))
     }
 }

@@ -67,19 +67,19 @@ pub(super) enum OperationId {
 
 /// The limits on unanswered requests and bytes, at which the publisher has to wait.
 #[derive(Debug)]
-struct Window {
+struct SendWindow {
     requests: usize,
     bytes: usize,
 }
 
-impl Default for Window {
+impl Default for SendWindow {
     fn default() -> Self {
-        Window { requests: REQUESTS_SOFT_LIMIT, bytes: BYTES_SOFT_LIMIT }
+        SendWindow { requests: REQUESTS_SOFT_LIMIT, bytes: BYTES_SOFT_LIMIT }
     }
 }
 
 /// What still fits into a request.
-struct Room {
+struct RequestRoom {
     operations: usize,
     bytes: usize,
 }
@@ -112,7 +112,7 @@ pub(in crate::session) struct SendBuffer {
     bytes_in_flight: usize,
     /// Where the publishes of each request in flight end.
     request_ends: VecDeque<u64>,
-    window: Window,
+    window: SendWindow,
 }
 
 impl SendBuffer {
@@ -153,7 +153,7 @@ impl SendBuffer {
 
     pub(super) fn scale_window(&mut self, scale: usize, max_bytes: usize) {
         let bytes = (scale * BYTES_SOFT_LIMIT).min(max_bytes).max(BYTES_SOFT_LIMIT);
-        self.window = Window { requests: scale * REQUESTS_SOFT_LIMIT, bytes };
+        self.window = SendWindow { requests: scale * REQUESTS_SOFT_LIMIT, bytes };
     }
 
     /// Whether there are enough bytes for a large message to be among them.
@@ -269,7 +269,7 @@ impl SendBuffer {
         let start = self.cursor;
 
         let mut items = Vec::with_capacity(2);
-        let mut room = Room { operations: FULL_COMMANDS, bytes: REQUEST_BYTES };
+        let mut room = RequestRoom { operations: FULL_COMMANDS, bytes: REQUEST_BYTES };
         while room.operations > 0 && room.bytes > 0 && self.has_unsent(held_from) && next_sender(self) == from {
             if let Some(command) = self.due_command() {
                 let correlation = command.number;
@@ -290,7 +290,7 @@ impl SendBuffer {
 
     /// Puts a run of publishes in flight. The run ends at the next command. It also ends at `in_doubt_below`, because
     /// `may_repeat` applies to a whole run.
-    fn next_publishes(&mut self, held_from: u64, room: &mut Room) -> QueueItem {
+    fn next_publishes(&mut self, held_from: u64, room: &mut RequestRoom) -> QueueItem {
         let start = self.cursor;
         let may_repeat = start < self.in_doubt_below;
         let next_command = self.commands.first_unsent().map_or(self.end(), |command| command.place);

@@ -8,7 +8,7 @@ use warren_proto::message::Record;
 use warren_proto::stream::{OffsetSpec, plain_messages};
 
 use crate::queue::inspect::PEEK_BYTES;
-use crate::queue_rpc::protocol::{Body, Delivery, Room};
+use crate::queue_rpc::protocol::{BatchRoom, Body, Delivery};
 use crate::queue_rpc::router::QUEUE_TIMEOUT;
 use crate::stream::{Reader, Streams};
 
@@ -20,7 +20,7 @@ pub async fn peek(streams: &Arc<Streams>, stream: &QueueTarget, skip: usize, cou
 
     let mut reader = Reader::new(streams, stream.group, OffsetSpec::Offset(first).resolve(&extent));
     let mut messages = Vec::new();
-    let mut room = Room::new(PEEK_BYTES);
+    let mut room = BatchRoom::new(PEEK_BYTES);
     while reader.offset() < wanted.end {
         tokio::time::timeout(QUEUE_TIMEOUT, reader.fill()).await.ok()?.ok()?;
         let Some(chunk) = reader.pop() else { continue };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use warren_broker::moves::{Moved, Put, Room, queue_config};
+use warren_broker::moves::{Moved, Put, QueueRoom, queue_config};
 use warren_broker::session::confirms::Cause;
 use warren_broker::session::registry::Sessions;
 use warren_broker::{Attributes, QueuedMessage, Session, SessionEvent};
@@ -94,7 +94,7 @@ impl Node {
         // exact.
         let mut overflowed: u64 = 0;
         if put != Put::BeyondLimit && !messages.is_empty() {
-            let mut room = Room::of(&self.broker, target).await?;
+            let mut room = QueueRoom::of(&self.broker, target).await?;
             overflowed =
                 messages.iter().filter(|message| !expires(message) && !room.take(message.body.len())).count() as u64;
         }
