@@ -147,135 +147,138 @@ impl Pools {
     }
 }
 
-/// The budget of a node.
-#[derive(Debug)]
-pub struct Budget {
-    total: usize,
-    /// What [`Part::Publishes`] uses.
-    pub publishes: Meter,
-    /// The publishes that this node's sessions are sending to queues with a replica here. It has no limit of its own.
-    pub local_publishes: Meter,
-    /// What [`Part::Deliveries`] uses.
-    pub deliveries: Meter,
+/// A kind of account for bursts.
+trait BurstAccount {
+    /// An empty account with room for `limit` bytes.
+    fn with_limit(limit: usize) -> Self;
+}
+
+impl BurstAccount for Meter {
+    fn with_limit(limit: usize) -> Self {
+        Meter::new(limit)
+    }
+}
+
+impl BurstAccount for Pools {
+    fn with_limit(limit: usize) -> Self {
+        Pools::new(limit)
+    }
+}
+
+impl BurstAccount for Reservations {
+    fn with_limit(limit: usize) -> Self {
+        Reservations::new(limit)
+    }
+}
+
+impl BurstAccount for Arc<Intake> {
+    fn with_limit(limit: usize) -> Self {
+        Intake::new(limit)
+    }
+}
+
+impl BurstAccount for Arc<KeyBudget> {
+    fn with_limit(limit: usize) -> Self {
+        KeyBudget::new(limit)
+    }
+}
+
+/// Declares [`Budget`] from the table of accounts for bursts. A row reads `name: kind = share of the watermark`.
+macro_rules! burst_accounts {
+    ($($(#[$doc:meta])* $name:ident: $kind:ty = $numerator:literal / $denominator:literal,)*) => {
+        /// The budget of a node.
+        #[derive(Debug)]
+        pub struct Budget {
+            total: usize,
+            /// What [`Part::Publishes`] uses.
+            pub publishes: Meter,
+            /// The publishes that this node's sessions are sending to queues with a replica here. It has no limit of its own.
+            pub local_publishes: Meter,
+            /// What [`Part::Deliveries`] uses.
+            pub deliveries: Meter,
+            /// Set while the process as a whole nears the end of its memory.
+            pub exhaustion: Exhaustion,
+            $($(#[$doc])* pub $name: $kind,)*
+        }
+
+        impl Budget {
+            /// Divides `total` bytes among the parts. Each account for bursts has `total` as its limit, until
+            /// [`Self::with_watermark`] sizes it.
+            pub fn new(total: u64) -> Self {
+                let total = usize::try_from(total).unwrap_or(usize::MAX);
+                let meter = |part: Part| Meter::new(part.share_of(total));
+                Budget {
+                    total,
+                    publishes: meter(Part::Publishes),
+                    local_publishes: Meter::new(usize::MAX),
+                    deliveries: meter(Part::Deliveries),
+                    exhaustion: Exhaustion::default(),
+                    $($name: BurstAccount::with_limit(total),)*
+                }
+            }
+
+            /// Sizes the accounts for bursts as fractions of the memory watermark. They are empty most of the time, so
+            /// they take no share from the caches.
+            pub fn with_watermark(self, watermark: u64) -> Self {
+                let watermark = watermark.max(2 * MIN_BYTES);
+                let share = |numerator: usize, denominator: u64| {
+                    usize::try_from(watermark / denominator).unwrap_or(usize::MAX).saturating_mul(numerator)
+                };
+                Budget { $($name: BurstAccount::with_limit(share($numerator, $denominator)),)* ..self }
+            }
+
+            /// The name of each account for bursts, with the bytes in use and its limit.
+            pub fn bursts(&self) -> Vec<(&'static str, usize, usize)> {
+                vec![$((stringify!($name), self.$name.used(), self.$name.limit())),*]
+            }
+        }
+    };
+}
+
+// Operators see these names, in this order, in `memory_breakdown`.
+//
+// The accounts are separate so that no waiter starves another: some are held while their owner waits for a second. Each
+// limit keeps one cause alone from setting the memory alarm. The limits add up to more than the watermark, so several
+// full accounts can set it together.
+burst_accounts! {
     /// What connections hold, and large messages until their queues have replied.
-    pub intake: Arc<Intake>,
+    intake: Arc<Intake> = 1 / 8,
     /// Publishes that wait for a suspected node or for a leader, counted once per queue.
-    pub held_publishes: Meter,
+    held_publishes: Meter = 1 / 8,
     /// Publishes that wait for an absent node after their channel has closed. Like open transactions, they go to disk
     /// once they have no room.
-    pub closed_channels: Arc<Intake>,
+    closed_channels: Arc<Intake> = 1 / 8,
     /// Direct replies that the connections of their requesters have yet to write.
-    pub direct_replies: Meter,
+    direct_replies: Meter = 1 / 8,
     /// Direct replies for which their requester's connection has no room. They go to disk once this has none either.
-    pub reply_backlogs: Arc<Intake>,
+    reply_backlogs: Arc<Intake> = 1 / 8,
     /// The results of atomic commits that are under way.
-    pub commits: Meter,
+    commits: Meter = 1 / 8,
     /// Dead letters on their way to their targets.
-    pub dead_letters: Pools,
+    dead_letters: Pools = 1 / 8,
     /// The references to dead letters in the outboxes of unreplicated queues.
-    pub classic_outboxes: Meter,
+    classic_outboxes: Meter = 1 / 8,
     /// Messages that shovels and federation links have read and not yet handed over.
-    pub forwarding: Meter,
+    forwarding: Meter = 1 / 8,
     /// The records of which queues have refused a message that a shovel or federation link will retry.
-    pub refusals: Meter,
+    refusals: Meter = 1 / 8,
     /// The records of deliveries that clients have not settled.
-    pub unacknowledged: Meter,
+    unacknowledged: Meter = 2 / 8,
     /// The memory for converting queues: their buffers, and the second message index that each has meanwhile.
-    pub conversions: Reservations,
+    conversions: Reservations = 1 / 8,
     /// The deduplication keys of all queues.
-    pub deduplication: Arc<KeyBudget>,
+    deduplication: Arc<KeyBudget> = 1 / 8,
     /// The lists of messages that exports and backups have yet to read.
-    pub scans: Meter,
+    scans: Meter = 1 / 8,
     /// Pages that exports have read, and their clients have not taken.
-    pub exports: Meter,
+    exports: Meter = 1 / 8,
     /// Listings that are being built.
-    pub listings: Reservations,
+    listings: Reservations = 1 / 8,
     /// Finished listings that their clients have not taken.
-    pub replies: Meter,
-    /// Set while the process as a whole nears the end of its memory.
-    pub exhaustion: Exhaustion,
+    replies: Meter = 1 / 8,
 }
 
 impl Budget {
-    /// Divides `total` bytes among the accounts.
-    pub fn new(total: u64) -> Self {
-        let total = usize::try_from(total).unwrap_or(usize::MAX);
-        let meter = |part: Part| Meter::new(part.share_of(total));
-        Budget {
-            total,
-            publishes: meter(Part::Publishes),
-            local_publishes: Meter::new(usize::MAX),
-            deliveries: meter(Part::Deliveries),
-            intake: Intake::new(total),
-            held_publishes: Meter::new(total),
-            closed_channels: Intake::new(total),
-            direct_replies: Meter::new(total),
-            reply_backlogs: Intake::new(total),
-            commits: Meter::new(total),
-            dead_letters: Pools::new(total),
-            classic_outboxes: Meter::new(total),
-            forwarding: Meter::new(total),
-            refusals: Meter::new(total),
-            unacknowledged: Meter::new(total),
-            conversions: Reservations::new(total),
-            deduplication: KeyBudget::new(total),
-            scans: Meter::new(total),
-            exports: Meter::new(total),
-            listings: Reservations::new(total),
-            replies: Meter::new(total),
-            exhaustion: Exhaustion::default(),
-        }
-    }
-
-    /// Sizes the accounts for bursts as fractions of the memory watermark. They are empty most of the time, so they
-    /// take no share from the caches.
-    pub fn with_watermark(self, watermark: u64) -> Self {
-        let eighth = usize::try_from(watermark.max(2 * MIN_BYTES) / 8).unwrap_or(usize::MAX);
-        Budget {
-            intake: Intake::new(eighth),
-            held_publishes: Meter::new(eighth),
-            closed_channels: Intake::new(eighth),
-            direct_replies: Meter::new(eighth),
-            reply_backlogs: Intake::new(eighth),
-            commits: Meter::new(eighth),
-            dead_letters: Pools::new(eighth),
-            classic_outboxes: Meter::new(eighth),
-            forwarding: Meter::new(eighth),
-            refusals: Meter::new(eighth),
-            unacknowledged: Meter::new(eighth.saturating_mul(2)),
-            conversions: Reservations::new(eighth),
-            deduplication: KeyBudget::new(eighth),
-            scans: Meter::new(eighth),
-            exports: Meter::new(eighth),
-            listings: Reservations::new(eighth),
-            replies: Meter::new(eighth),
-            ..self
-        }
-    }
-
-    /// The name of each account for bursts, with the bytes in use and its limit.
-    pub fn bursts(&self) -> Vec<(&'static str, usize, usize)> {
-        vec![
-            ("intake", self.intake.used(), self.intake.limit()),
-            ("held_publishes", self.held_publishes.used(), self.held_publishes.limit()),
-            ("closed_channels", self.closed_channels.used(), self.closed_channels.limit()),
-            ("direct_replies", self.direct_replies.used(), self.direct_replies.limit()),
-            ("reply_backlogs", self.reply_backlogs.used(), self.reply_backlogs.limit()),
-            ("commits", self.commits.used(), self.commits.limit()),
-            ("dead_letters", self.dead_letters.used(), self.dead_letters.limit()),
-            ("classic_outboxes", self.classic_outboxes.used(), self.classic_outboxes.limit()),
-            ("forwarding", self.forwarding.used(), self.forwarding.limit()),
-            ("refusals", self.refusals.used(), self.refusals.limit()),
-            ("unacknowledged", self.unacknowledged.used(), self.unacknowledged.limit()),
-            ("conversions", self.conversions.used(), self.conversions.limit()),
-            ("deduplication", self.deduplication.used(), self.deduplication.limit()),
-            ("scans", self.scans.used(), self.scans.limit()),
-            ("exports", self.exports.used(), self.exports.limit()),
-            ("listings", self.listings.used(), self.listings.limit()),
-            ("replies", self.replies.used(), self.replies.limit()),
-        ]
-    }
-
     /// Fails if the node has no memory for another `object`, such as "a queue".
     pub fn check_room(&self, object: &'static str) -> Result<(), BrokerError> {
         if self.exhaustion.is_near() { Err(Precondition::MemoryExhausted { object }.into()) } else { Ok(()) }
@@ -338,6 +341,15 @@ mod tests {
         let sizes =
             [(0, 8), (300, 8), (9000, 1), (9000, 8)].map(|(mib, shards)| Budget::default_size(mib << 20, shards) >> 20);
         assert_eq!(sizes, [48, 150, 768, 3072]);
+    }
+
+    /// The manual states this sum, and a node's worst case grows with it.
+    #[test]
+    fn the_accounts_for_bursts_add_up_to_two_and_a_quarter_watermarks() {
+        // An eighth of this is a whole number of keys, and less than the largest pools for dead letters.
+        const WATERMARK: usize = 768 << 20;
+        let bursts = Budget::new(MIN_BYTES).with_watermark(WATERMARK as u64).bursts();
+        assert_eq!(bursts.iter().map(|(_, _, limit)| limit).sum::<usize>(), WATERMARK / 4 * 9);
     }
 
     #[test]
