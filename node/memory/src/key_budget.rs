@@ -124,7 +124,8 @@ impl KeyCharge {
             return;
         }
         let mut counts = self.budget.counts.lock();
-        counts.queues.insert(self.number, (group, keys));
+        let before = counts.queues.insert(self.number, (group, keys));
+        debug_assert_eq!(before.map_or(0, |(_, keys)| keys), self.keys, "a charge and its budget disagree");
         counts.total = counts.total - self.keys + keys;
         self.keys = keys;
         if counts.total > self.budget.max_keys {
@@ -136,8 +137,10 @@ impl KeyCharge {
 impl Drop for KeyCharge {
     fn drop(&mut self) {
         let mut counts = self.budget.counts.lock();
-        counts.queues.remove(&self.number);
+        let before = counts.queues.remove(&self.number);
+        debug_assert_eq!(before.map_or(0, |(_, keys)| keys), self.keys, "a charge and its budget disagree");
         counts.total -= self.keys;
+        debug_assert!(!counts.queues.is_empty() || counts.total == 0, "keys have outlived their charge");
     }
 }
 

@@ -110,7 +110,12 @@ impl Reservation<'_> {
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         self.charge.set(0);
-        self.account.tickets.lock().remove(&self.ticket);
+        let mut tickets = self.account.tickets.lock();
+        let was_admitted = tickets.remove(&self.ticket);
+        debug_assert!(was_admitted, "two reservations had the same ticket");
+        // Charges grow only under this lock, and each is released before its ticket.
+        debug_assert!(!tickets.is_empty() || self.account.used() == 0, "bytes have outlived their reservation");
+        drop(tickets);
         self.account.released.notify_one();
     }
 }

@@ -65,7 +65,8 @@ impl Charge {
     /// Counts `bytes` instead.
     pub fn set(&mut self, bytes: usize) {
         // The addition wraps, which subtracts where the charge shrinks.
-        self.meter.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
+        let used = self.meter.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
+        debug_assert!(used >= self.bytes, "a meter has counted less than one of its charges");
         self.bytes = bytes;
     }
 }

@@ -143,7 +143,9 @@ impl IntakeAccount {
 impl Drop for IntakeAccount {
     fn drop(&mut self) {
         debug_assert_eq!(self.usage.sum(), 0, "a charge has outlived its account");
-        self.intake.tenants.fetch_sub(usize::from(!self.vhost.is_empty()), Relaxed);
+        let own = usize::from(!self.vhost.is_empty());
+        let tenants = self.intake.tenants.fetch_sub(own, Relaxed);
+        debug_assert!(tenants >= own, "a virtual host was not counted among the tenants");
 
         let mut accounts = self.intake.accounts.lock();
         // Remove the entry only if it is dead, because the virtual host may already have a new account.
@@ -181,7 +183,8 @@ impl Charge {
         }
         for usage in [&self.account.usage, &self.account.intake.usage] {
             // The addition wraps, which subtracts where the charge shrinks.
-            usage.0[self.kind as usize].fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+            let used = usage.0[self.kind as usize].fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+            debug_assert!(used >= self.bytes, "an account has counted less than one of its charges");
         }
         self.bytes = bytes;
     }

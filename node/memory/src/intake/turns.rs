@@ -50,9 +50,11 @@ struct Ranking {
 
 impl Ranking {
     fn resize(&mut self, id: ClaimId, from: usize, to: usize) {
-        self.sizes.remove(&(from, id));
+        let was_ranked = self.sizes.remove(&(from, id));
+        debug_assert_eq!(was_ranked, from > 0, "a claim is ranked with another size than it had");
         self.sizes.extend((to > 0).then_some((to, id)));
         self.bytes = self.bytes - from + to;
+        debug_assert_eq!(self.sizes.is_empty(), self.bytes == 0, "the sum does not match the claims");
 
         // Another claim counts as the largest only once it is more than `LARGE` bytes ahead. Otherwise claims that grow
         // at the same pace would take turns as the largest, and all grow past the ceiling.
