@@ -131,6 +131,7 @@ impl<T> Outstanding<T> {
 
     /// Puts back something that was taken.
     pub fn restore(&mut self, number: u64, taken: T) {
+        debug_assert!(self.get_mut(number).is_none(), "a number is in use twice");
         let Some(at) = number.checked_sub(self.base) else {
             self.old.insert(number, taken);
             return;
@@ -146,7 +147,8 @@ impl<T> Outstanding<T> {
         self.holes += 1;
         while self.holes > MIN_HOLES.max(MAX_SPARSENESS * self.len()) {
             if let Some(oldest) = self.ring.pop_front().flatten() {
-                self.old.insert(self.base, oldest);
+                let earlier = self.old.insert(self.base, oldest);
+                debug_assert!(earlier.is_none(), "a number is in both the ring and the map");
             }
             self.base += 1;
             self.trim();
@@ -160,6 +162,7 @@ impl<T> Outstanding<T> {
             self.base += 1;
             self.holes -= 1;
         }
+        debug_assert!(self.holes < self.ring.len().max(1), "more slots are counted as empty than can be");
         if self.ring.capacity() > KEPT_CAPACITY {
             warren_memory::budget::shrink(&mut self.ring);
         }

@@ -407,7 +407,16 @@ impl SendBuffer {
     fn check_invariants(&self) {
         debug_assert!(self.sequence_start <= self.head && self.head <= self.cursor);
         debug_assert!(self.cursor <= self.high_water && self.high_water <= self.end());
+        debug_assert!(self.resent_below <= self.high_water, "a publish was resent before it was sent");
+        debug_assert_eq!(
+            self.request_ends.back().copied(),
+            self.has_publishes_in_flight().then_some(self.cursor),
+            "the requests in flight do not end at the cursor"
+        );
+
         debug_assert!(self.bytes_in_flight <= self.bytes);
+        debug_assert!(self.has_publishes_in_flight() || self.bytes_in_flight == 0, "bytes in flight have leaked");
+        debug_assert!(!self.publishes.is_empty() || self.bytes == 0, "bytes have outlived their publishes");
     }
 
     pub(super) fn release_memory(&mut self) {

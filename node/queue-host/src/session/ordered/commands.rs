@@ -121,6 +121,10 @@ impl Commands {
     /// Puts the commands up to `number` in flight. They must never change again, since a reply to any copy completes
     /// them.
     pub(super) fn mark_sent(&mut self, number: u64) {
+        debug_assert!(
+            self.sent < number && number <= self.last_number,
+            "commands are sent in the order of their numbers"
+        );
         self.sent = number;
         self.sealed = self.sealed.max(number);
     }
@@ -144,6 +148,7 @@ impl Commands {
         {
             self.list.retain(|other| other.number > number || offset_name(&other.request) != Some(name));
         }
+        debug_assert!(!self.list.is_empty() || self.claim_bytes == 0, "bytes have outlived their claims");
         shrink(&mut self.list);
         true
     }

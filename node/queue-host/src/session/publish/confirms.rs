@@ -128,6 +128,10 @@ impl Confirms {
             let tally = &mut self.by_exchange[exchange.index()];
             tally.waiting -= 1;
             tally.acks += u32::from(!waiting.rejected);
+            debug_assert!(
+                (tally.waiting as usize) < self.waiting.len(),
+                "an exchange waits for a publish that has its outcome"
+            );
         }
         self.waiting.take(number);
     }
