@@ -73,11 +73,14 @@ pub struct Catalog {
     segments: BTreeMap<u32, Files>,
     /// Set when a segment closes or loses its last record, so that other writes need not look at every segment.
     may_have_dead: bool,
+    /// The open segment at the last [`Catalog::take_dead`]. The files of earlier segments may have been deleted.
+    swept_below: u32,
 }
 
 impl Catalog {
     /// Registers a file, or raises its length. Returns the length.
     pub fn add_file(&mut self, segment: u32, stripe: u8, min_length: u64) -> u64 {
+        debug_assert!(segment >= self.swept_below, "a closed segment takes no records");
         let length = self.segments.entry(segment).or_default().lengths.entry(stripe).or_default();
         *length = min_length.max(*length);
         *length
@@ -93,6 +96,7 @@ impl Catalog {
 
     /// Forgets the records of these entries of a run, as far as they have any.
     pub fn remove(&mut self, group: GroupId, run: &Run, dead: &RangeInclusive<u64>) {
+        debug_assert!(dead.start() <= dead.end(), "the range of dead entries is inverted");
         let Some(Files { alive, .. }) = self.segments.get_mut(&run.segment) else { return };
         let start = alive.partition_point(|blob| blob.order() < (group, run.staged, *dead.start()));
         let count = alive[start..].partition_point(|blob| blob.order() <= (group, run.staged, *dead.end()));
@@ -110,6 +114,9 @@ impl Catalog {
 
     /// Forgets the files of closed segments without an alive record, and returns their segments and stripes.
     pub fn take_dead(&mut self, open: u32) -> Vec<(u32, u8)> {
+        debug_assert!(open >= self.swept_below, "a closed segment was opened again");
+        self.swept_below = open;
+
         let mut dead = Vec::new();
         if std::mem::take(&mut self.may_have_dead) {
             self.segments.retain(|segment, files| {
@@ -120,6 +127,11 @@ impl Catalog {
                 !is_dead
             });
         }
+        // Only the oldest segment is checked, to keep the cost constant. A segment that was missed becomes the oldest.
+        debug_assert!(
+            self.segments.first_key_value().is_none_or(|(segment, files)| *segment >= open || !files.alive.is_empty()),
+            "a segment died without setting `may_have_dead`"
+        );
         dead
     }
 
