@@ -12,7 +12,7 @@ use crate::tree::{AbortCode, Comparison, Component, Condition, Guard, Node, Op, 
 /// The will of the latest connection with a client identifier. Its virtual host and that identifier are in its path.
 #[derive(Clone, PartialEq, Message)]
 pub struct MqttWill {
-    /// The node that answers for it.
+    /// The node that is responsible for publishing the will: the connection's node, or the one that took the will over.
     #[prost(fixed64, tag = "1")]
     pub node: u64,
     /// The start of that node's process.

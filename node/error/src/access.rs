@@ -4,8 +4,8 @@
 
 use thiserror::Error;
 
-/// Why a login is accepted only on loopback. A client may be told, because a rule follows from the name and password
-/// that the client sent, whether or not they are right.
+/// Why a login is accepted only on loopback. It is safe to send this reason to the client: it depends only on the name
+/// and password that the client sent, and so reveals neither whether the user exists nor whether the password is right.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LoopbackRule {
     #[error("user '{user}' can only connect via localhost, without a proxy, unless {}", exemption(user))]

@@ -437,8 +437,9 @@ impl<M: StateMachine> Core<M> {
         more
     }
 
-    /// Has the shards that await a proposal append their deferred requests. They stay locked until their output is
-    /// dispatched, or their next rounds could overtake it.
+    /// Polls the other shards whose deferred requests wait for a proposal, so that those requests share the write and
+    /// the frames of this shard's proposal. Returns these shards still locked. Dispatch their output before unlocking
+    /// them, or the output of their next poll could overtake it.
     fn poll_siblings<'a>(&self, siblings: &'a [Sibling<M>]) -> Vec<Borrowed<'a, M>> {
         let others = siblings.iter().enumerate().filter(|(number, _)| *number != self.number).map(|(_, shard)| shard);
         let waiting = others.filter(|shard| shard.awaits_proposal.load(Ordering::Relaxed));

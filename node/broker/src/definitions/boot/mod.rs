@@ -50,8 +50,8 @@ impl Files {
         Files { names, objects, hash }
     }
 
-    /// Fails if a boot of the node with the directory `data` would skip an object as unusable that no boot has skipped
-    /// yet. Changes only the rehearsal.
+    /// Tries the import that the next boot would make on the node with the directory `data`. Fails if that boot would
+    /// skip an unusable object, unless an earlier boot has already skipped the same one. Changes only the rehearsal.
     pub async fn rehearse(&self, rehearsal: &Rehearsal, data: &Path) -> Result<(), ImportError> {
         let known = Skipped::list(&rehearsal.tree());
         // A full list may lack some of the objects that were skipped.
