@@ -5,7 +5,8 @@
 //! node, which keeps only as much in flight as the cluster finishes in a few milliseconds. Its sessions take turns at
 //! that window, and the connection of a waiting session stops reading.
 //!
-//! Windows share no state, neither between virtual hosts nor between nodes. The module `window` says why they are fair anyway.
+//! Windows share no state, neither between virtual hosts nor between nodes. The module `window` says why they are fair
+//! anyway.
 
 mod window;
 
