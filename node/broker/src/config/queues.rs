@@ -77,10 +77,10 @@ impl Default for QueueSettings {
             unlimited_wildcards: false,
             classic_fsync: true,
             classic_replicas: 3,
-            consumer_timeout: Duration::from_secs(30 * 60),
+            consumer_timeout: Duration::from_mins(30),
             consumer_disconnected_timeout: None,
             dead_letter_prefetch: 32,
-            dead_letter_retry: Duration::from_secs(180),
+            dead_letter_retry: Duration::from_mins(3),
             unroutable_limit: None,
         }
     }

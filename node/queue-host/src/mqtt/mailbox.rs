@@ -24,7 +24,7 @@ const MAX_STALLED_BYTES: usize = 8 << 20;
 /// Replaces [`MAX_STALLED_BYTES`] while the node's budget for deliveries is spent too.
 const RESERVE_BYTES: usize = 256 << 10;
 /// The least time between two log lines about dropped messages.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// Bytes of the length before each message of a batch.
 const PREFIX: usize = 4;
 

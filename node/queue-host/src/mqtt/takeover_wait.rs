@@ -20,7 +20,7 @@ use crate::queue_rpc::router::QueueRouter;
 /// How long a new connection waits for older ones that make no progress.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it waits in all. An older connection may have thousands of packets left that each need a write.
-const MAX_WAIT: Duration = Duration::from_secs(60);
+const MAX_WAIT: Duration = Duration::from_mins(1);
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pauses between two checks for an older connection's writes double from the first value to the second.
 const WRITE_POLLS: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(256)];

@@ -32,7 +32,7 @@ const DISK_FACTOR: u64 = 2;
 const MESSAGE_OVERHEAD: u64 = 256;
 /// The memory of an empty replica, rounded up.
 const REPLICA_MEMORY: u64 = 32 << 10;
-const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Bytes of disk space and of memory on one node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -55,13 +55,13 @@ const AT_ONCE: usize = 4;
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// After a failed step, a queue backs off for ten times as long as its steps have taken, within these bounds.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_mins(1);
 /// After this time a queue that waits for a member to catch up leaves its turn to others.
-const TURN: Duration = Duration::from_secs(600);
+const TURN: Duration = Duration::from_mins(10);
 const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member whose node is down for this long is replaced, if another node may have it. Restarts take less.
-const REPLACE_AFTER: Duration = Duration::from_secs(600);
+const REPLACE_AFTER: Duration = Duration::from_mins(10);
 
 /// Why queues cannot be converted in this cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

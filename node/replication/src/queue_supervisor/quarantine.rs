@@ -19,7 +19,7 @@ use crate::replicas::{MemberError, Safety};
 const ROOM: u64 = 256 << 20;
 
 /// Delay after an attempt that ran out of disk space.
-const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_mins(10);
 
 impl QueueSupervisor {
     /// The files in this node's quarantine, in order of their names, with their sizes in bytes.

@@ -27,9 +27,9 @@ use crate::replicas::{ADD_TIME, InitialRole, MemberError, Safety, TRANSFER_TIME}
 const MIN_POLL: Duration = Duration::from_millis(20);
 const MAX_POLL: Duration = Duration::from_millis(500);
 /// A move to a node that is down for this long is undone, so that the planner can choose another.
-const TARGET_TIMEOUT: Duration = Duration::from_secs(60);
+const TARGET_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long a move that is in no record may take, since nobody can cancel it.
-const UNRECORDED_TIMEOUT: Duration = Duration::from_secs(600);
+const UNRECORDED_TIMEOUT: Duration = Duration::from_mins(10);
 
 fn member_on(queue: &Queue, node: NodeId) -> Option<Member> {
     queue.members.iter().find(|member| member.node == node).copied()

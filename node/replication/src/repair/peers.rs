@@ -20,7 +20,7 @@ const MAX_ANSWERS: usize = 4;
 const PIECE_BYTES: usize = 1 << 20;
 /// The longest wait for the next piece.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(15);
-const CALL_TIMEOUT: Duration = Duration::from_secs(600);
+const CALL_TIMEOUT: Duration = Duration::from_mins(10);
 
 impl Repairs {
     /// Registers the call by which peers fetch this node's copies of entries.
