@@ -4,7 +4,7 @@ kind: RabbitmqCluster
 metadata:
   name: warren
 spec:
-  image: registry.example.com/warren:0.10.0
+  image: registry.example.com/warren:0.11.0
   replicas: 3
   persistence:
     storage: 10Gi
