@@ -15,4 +15,4 @@ peers_cache=$HOME/.cache/warren-peers
 python=$WARREN_TEST_ENV/python/bin/python
 
 # The commit of the release that the upgrade tests start from.
-previous_release=e130b6d9
+previous_release=3db768af3

@@ -8,7 +8,7 @@ use crate::record::Record;
 /// The `f` of a record that holds a [`Step`].
 pub const WORD: &str = "upgrade-step";
 /// The feature flag that the previous release lacks. A refusal must name it.
-pub const FLAG: &str = "warren_0.10.0";
+pub const FLAG: &str = "warren_0.11.0";
 
 /// The part of an upgrade that a step belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

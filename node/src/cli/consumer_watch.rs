@@ -78,7 +78,6 @@ impl ConsumerWatch {
     /// Notes the consumers of all queues that are meant to outlast their clients.
     pub async fn begin(call: &Call, node: &str) -> Result<Self> {
         let mut watch = ConsumerWatch::empty(node);
-        let mut channels = None;
         for vhost in &served_vhosts(call).await? {
             let consumers = list(call, "list_consumers", vhost, &["user_provided_name", "peer_host"]).await?;
             if let Some(error) = consumers.refusal {
@@ -88,25 +87,20 @@ impl ConsumerWatch {
                 continue;
             }
 
-            // A node of 0.9 lists consumers without their clients.
-            if channels.is_none() && consumers.rows.iter().any(|row| !row.contains_key("peer_host")) {
-                channels = Some(clients_by_channel(call).await?);
-            }
             let queues = list(call, "list_queues", vhost, &["name"]).await?.rows;
-            watch.note(vhost, &queues, &consumers.rows, channels.as_ref());
+            watch.note(vhost, &queues, &consumers.rows);
         }
         Ok(watch)
     }
 
-    fn note(&mut self, vhost: &str, queues: &[Row], consumers: &[Row], channels: Option<&BTreeMap<String, String>>) {
+    fn note(&mut self, vhost: &str, queues: &[Row], consumers: &[Row]) {
         let own_sessions = consumers.iter().filter_map(session).filter(|pid| pid.node() == self.node);
         self.ended_runs.extend(own_sessions.map(|pid| pid.incarnation()));
 
         let lasting: BTreeSet<&str> =
             queues.iter().filter(|row| is_lasting(row)).map(|row| text(row, "name")).collect();
         for row in consumers.iter().filter(|row| is_reachable(row) && lasting.contains(text(row, "queue_name"))) {
-            let client = client_name(row.get("user_provided_name"), row)
-                .or_else(|| channels?.get(text(row, "channel_pid")).cloned());
+            let client = client_name(row);
             let noted = self.queues.entry(vhost.to_owned()).or_default();
             noted.entry(text(row, "queue_name").to_owned()).or_default().before.push(client);
         }
@@ -196,23 +190,9 @@ async fn served_vhosts(call: &Call) -> Result<Vec<String>> {
     Ok(all.iter().map(|row| text(row, "name")).filter(|name| !followed.contains(name)).map(str::to_owned).collect())
 }
 
-/// The client of each channel, by the channel's pid.
-async fn clients_by_channel(call: &Call) -> Result<BTreeMap<String, String>> {
-    let channels = list(call, "list_channels", "/", &[]).await?.rows;
-    let connections = list(call, "list_connections", "/", &[]).await?.rows;
-
-    let connections: BTreeMap<&str, &Row> = connections.iter().map(|row| (text(row, "pid"), row)).collect();
-    let client = |channel: &Row| {
-        let connection = connections.get(text(channel, "connection"))?;
-        let given = connection.get("client_properties").and_then(|properties| properties.get("connection_name"));
-        Some((text(channel, "pid").to_owned(), client_name(given, connection)?))
-    };
-    Ok(channels.iter().filter_map(client).collect())
-}
-
 /// The name that a client has `given` its connection, or else the address in its row.
-fn client_name(given: Option<&Value>, row: &Row) -> Option<String> {
-    let names = [given, row.get("peer_host")];
+fn client_name(row: &Row) -> Option<String> {
+    let names = [row.get("user_provided_name"), row.get("peer_host")];
     names.into_iter().filter_map(|name| name?.as_str()).find(|name| !name.is_empty()).map(str::to_owned)
 }
 
@@ -258,7 +238,7 @@ mod tests {
     fn a_consumer_is_not_back_while_its_queue_only_remembers_it() {
         let mut watch = ConsumerWatch::empty("a@h");
         let before = rows(json!([consumer("q", "<a@h.1.7>", "up"), consumer("q", "<b@h.1.7>", "up")]));
-        watch.note("/", &rows(json!([{"name": "q"}])), &before, None);
+        watch.note("/", &rows(json!([{"name": "q"}])), &before);
 
         watch
             .count("/", &rows(json!([consumer("q", "<a@h.1.7>", "up"), consumer("q", "<b@h.1.7>", "suspected_down")])));
@@ -276,16 +256,16 @@ mod tests {
             {"name": names[0], "exclusive": true}, {"name": names[1], "auto_delete": true}, {"name": names[2]},
         ]);
         let mut watch = ConsumerWatch::empty("a@h");
-        watch.note("/", &rows(queues), &rows(json!(names.map(|name| consumer(name, "<a@h.1.7>", "up")))), None);
+        watch.note("/", &rows(queues), &rows(json!(names.map(|name| consumer(name, "<a@h.1.7>", "up")))));
         assert!(watch.losses().is_empty());
     }
 
     #[test]
-    fn a_client_that_its_consumer_lacks_is_found_by_its_channel() {
-        let channels = BTreeMap::from([("<a@h.1.7>".to_owned(), "billing\n7".to_owned())]);
-        let consumers = rows(json!([{"queue_name": "q", "channel_pid": "<a@h.1.7>"}]));
+    fn a_clients_name_writes_no_control_character() {
+        let consumers =
+            rows(json!([{"queue_name": "q", "channel_pid": "<a@h.1.7>", "user_provided_name": "billing\n7"}]));
         let mut watch = ConsumerWatch::empty("a@h");
-        watch.note("/", &rows(json!([{"name": "q"}])), &consumers, Some(&channels));
+        watch.note("/", &rows(json!([{"name": "q"}])), &consumers);
         assert_eq!(watch.losses()[0].to_string(), "'q' in vhost '/' had 1 (billing?7)");
     }
 }

@@ -13,9 +13,7 @@ use serde::{Deserialize, Serialize};
 use warren_broker::definitions::Rehearsal;
 use warren_broker::secret_rotation::Fingerprints;
 
-use super::affected_objects::Objects;
-use super::changed_defaults;
-use super::readiness::{self, PreviousRelease};
+use super::readiness;
 use super::running_node::{QueryError, RunningNode};
 use crate::boot::definitions::Definitions;
 use crate::boot::error::BootError;
@@ -87,7 +85,11 @@ async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError>
     let running = RunningNode::find(configuration);
     let mut warnings = Vec::new();
     if let Some(running) = &running {
-        check_upgrade(configuration, running, &mut warnings).await?;
+        match readiness::obstacle(running).await {
+            Ok(None) => {}
+            Ok(Some(obstacle)) => return Err(obstacle.into()),
+            Err(error) => warnings.push(format!("{node} did not say whether it is ready for this release: {error}")),
+        }
     }
     check_definitions(configuration, running.as_ref(), &mut warnings).await?;
     listeners::check(settings)?;
@@ -119,36 +121,6 @@ async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError>
         warnings,
         machine_version: settings.queues.machine_version.0,
     })
-}
-
-/// If the running node is of the previous release, fails unless it is ready, and warns of the changed defaults.
-async fn check_upgrade(
-    configuration: &Configuration,
-    running: &RunningNode,
-    warnings: &mut Vec<String>,
-) -> Result<(), BootError> {
-    let node = &configuration.node;
-    let unknown = |error: QueryError| format!("{node} did not say whether it is ready for this release: {error}");
-    let previous = PreviousRelease::of(running).await.map_err(|error| warnings.push(unknown(error)));
-    let Ok(Some(previous)) = previous else { return Ok(()) };
-
-    match previous.obstacle(running).await {
-        Ok(None) => {}
-        Ok(Some(obstacle)) => return Err(obstacle.into()),
-        Err(error) => warnings.push(unknown(error)),
-    }
-    readiness::check_disk(configuration)?;
-
-    let mut changes = changed_defaults::list(configuration, running, &previous).await;
-    match Objects::of(running).await {
-        Ok(objects) => {
-            objects.check_policies()?;
-            changes.extend(objects.warnings(configuration, previous.nodes));
-        }
-        Err(error) => changes.push(format!("queues and shovels may behave differently; not checked: {error}")),
-    }
-    warnings.extend(changes.iter().map(|change| format!("after the upgrade of {node}, {change}")));
-    Ok(())
 }
 
 /// Fails if clients use an address that would close. They would only see a refused connection, without its cause.

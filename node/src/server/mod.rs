@@ -1,9 +1,7 @@
 //! `warren server`: its options, and the process around a node's [`boot`], [`serving`] and [`stop`].
 
-mod affected_objects;
 pub mod app;
 mod boot;
-mod changed_defaults;
 pub mod check;
 pub mod detach;
 pub mod exposure;

@@ -28,6 +28,6 @@ pub const MV10: MachineVersion = MachineVersion(10);
 pub const LATEST: MachineVersion = MV10;
 /// The oldest version at which a queue serves clients. Earlier ones are only replayed from stored logs: a leader raises
 /// its queue to this version before it appends a command.
-pub const OLDEST_SERVED: MachineVersion = MV8;
+pub const OLDEST_SERVED: MachineVersion = MV9;
 /// What this binary can apply.
 pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV10;

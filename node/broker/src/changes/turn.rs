@@ -11,7 +11,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_metastore::machine::Write;
 use warren_metastore::records::advance_settings_version;
@@ -62,10 +61,10 @@ impl Turn<'_> {
         }
         self.plans += 1;
         self.broker.await_current_metadata(self.since).await?;
-        Ok(Some(if self.broker.flags.has(Release::V0_10) && !Defect::OutdatedPlans.is_injected() {
-            advance_settings_version(&self.broker.metadata.tree(), self.vhost)
-        } else {
+        Ok(Some(if Defect::OutdatedPlans.is_injected() {
             Write::new(Vec::new())
+        } else {
+            advance_settings_version(&self.broker.metadata.tree(), self.vhost)
         }))
     }
 }

@@ -66,7 +66,7 @@ pub enum StartError {
     #[error(transparent)]
     Flags(#[from] FlagsError),
     /// The upgrade of this node would drop messages.
-    #[error("{0}. Use a running node for that, or start 0.9 on this one again")]
+    #[error("{0}. Start 0.9 again for that")]
     LossyPolicy(#[from] super::LossyPolicy),
     /// What a new cluster starts with could not be written.
     #[error("failed to create the default virtual host and user: {0}")]

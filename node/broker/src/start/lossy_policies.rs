@@ -1,10 +1,9 @@
-//! Keeps the upgrade from 0.9 from dropping the messages of classic queues.
+//! Keeps a stopped cluster of 0.9 that skips to this release from dropping the messages of classic queues.
 //!
 //! 0.9 gave a classic queue nothing of a policy with a `dead-letter-strategy`. A limit in such a policy would cut the
 //! queue's backlog as soon as an upgraded node applies it, without anyone having changed a thing.
 
-use warren_cluster::feature_flags::Release;
-use warren_cluster::feature_flags::catalogue::WARREN_0_9;
+use warren_cluster::feature_flags::catalogue::{WARREN_0_9, WARREN_0_10};
 use warren_metastore::projections::Applied;
 use warren_metastore::records::{Policy, Queue, QueueKind};
 use warren_queues::quorum::MV10;
@@ -28,15 +27,15 @@ pub struct LossyPolicy {
     queue: String,
 }
 
-/// The `applied` policies that the previous release kept from a queue of this type.
-pub fn gained_policies(kind: QueueKind, applied: &Applied) -> impl Iterator<Item = &Policy> {
+/// The `applied` policies that 0.9 kept from a queue of this type.
+fn gained_policies(kind: QueueKind, applied: &Applied) -> impl Iterator<Item = &Policy> {
     let policies = applied.policy.iter().chain(&applied.operator_policy).map(|stored| &stored.record);
     policies.filter(move |policy| kind == QueueKind::Classic && policy.definition.contains_key("dead-letter-strategy"))
 }
 
 impl LossyPolicy {
     /// Fails if one of the queue's [`gained_policies`] is lossy.
-    pub fn check(vhost: &str, queue: &str, kind: QueueKind, applied: &Applied) -> Result<(), Self> {
+    fn check(vhost: &str, queue: &str, kind: QueueKind, applied: &Applied) -> Result<(), Self> {
         for policy in gained_policies(kind, applied) {
             if let Some(key) = LOSSY_KEYS.into_iter().find(|key| policy.definition.contains_key(*key)) {
                 return Err(Self { policy: policy.name.to_string(), key, vhost: vhost.into(), queue: queue.into() });
@@ -48,10 +47,10 @@ impl LossyPolicy {
 
 impl Broker {
     /// Fails only at a node's first boot after 0.9, when it can still go back to that release. The metadata must be
-    /// current, so that a policy which was corrected through another node lets this one start.
+    /// current, and the flags must still be the stored ones.
     pub(super) fn check_gained_policies(&self) -> Result<(), LossyPolicy> {
         let has_booted = self.metadata.nodes().iter().any(|node| node.id == self.me && node.machine_version >= MV10.0);
-        if has_booted || self.flags.has(Release::V0_10) || !self.flags.is_enabled(WARREN_0_9) {
+        if has_booted || self.flags.is_enabled(WARREN_0_10) || !self.flags.is_enabled(WARREN_0_9) {
             return Ok(());
         }
         self.metadata.queues().iter().try_for_each(|queue| {

@@ -30,7 +30,7 @@ use warren_replication::repair::Repairs;
 use warren_replication::replicas::orders;
 
 pub use error::StartError;
-pub use lossy_policies::{LossyPolicy, gained_policies};
+pub use lossy_policies::LossyPolicy;
 pub use voter::LeavingVoter;
 
 use crate::config::NodeConfig;

@@ -112,16 +112,19 @@ pub const WARREN_0_2: &str = "warren_0.2.0";
 /// Since this flag, the store of classic queues has a manifest.
 pub const WARREN_0_3: &str = "warren_0.3.0";
 
-/// The flag that nodes of the previous release must have enabled, to run beside this one.
+/// Since this flag, a node that refuses its first boot on this release can go back to its own.
 pub const WARREN_0_9: &str = "warren_0.9.0";
 
-/// Stored formats and peer messages that Warren 0.9 cannot read.
+/// The flag that nodes of the previous release must have enabled, to run beside this one.
 pub const WARREN_0_10: &str = "warren_0.10.0";
+
+/// Stored formats and peer messages that Warren 0.10 cannot read.
+pub const WARREN_0_11: &str = "warren_0.11.0";
 
 /// Warren's own flags, one for each minor version, oldest first. Each depends on the one before it.
 ///
 /// All but the last are required: a node behaves as if they were enabled, and enables them when it starts on older data.
-const RELEASES: [&str; 10] = [
+const RELEASES: [&str; 11] = [
     "warren_0.1.0",
     WARREN_0_2,
     WARREN_0_3,
@@ -132,6 +135,7 @@ const RELEASES: [&str; 10] = [
     "warren_0.8.0",
     WARREN_0_9,
     WARREN_0_10,
+    WARREN_0_11,
 ];
 
 /// Warren's own flags that the release `version` does not have yet.
@@ -208,8 +212,8 @@ mod tests {
         let word = |name: &str| registry.get(name).map(|e| (e.properties.stability, e.properties.require_word()));
         assert_eq!(word("quorum_queue"), Some((Stability::Required, "hard")));
         assert_eq!(word("rabbitmq_4.2.0"), Some((Stability::Required, "soft")));
-        assert_eq!(word("warren_0.9.0"), Some((Stability::Required, "soft")));
-        assert_eq!(word("warren_0.10.0"), Some((Stability::Stable, "none")));
+        assert_eq!(word("warren_0.10.0"), Some((Stability::Required, "soft")));
+        assert_eq!(word("warren_0.11.0"), Some((Stability::Stable, "none")));
         assert_eq!(word("khepri_db"), Some((Stability::Stable, "none")));
         assert_eq!(word("rabbitmq_4.3.0"), Some((Stability::Stable, "none")));
         assert_eq!(word("transient_nonexcl_queues"), Some((Stability::Experimental, "none")));

@@ -250,15 +250,15 @@ mod tests {
             initial(&registry, &forced, |_| true).unwrap().into_iter().filter(|name| is_warrens(name)).collect()
         };
         let all = own(Forced::No);
-        assert_eq!(all.len(), 10);
-        for list in ["", "khepri_db", "quorum_queue,stream_queue", "-rabbitmq_4.3.0", "-khepri_db", "-warren_0.9.0"] {
+        assert_eq!(all.len(), 11);
+        for list in ["", "khepri_db", "quorum_queue,stream_queue", "-rabbitmq_4.3.0", "-khepri_db", "-warren_0.10.0"] {
             assert_eq!(own(Forced::parse(list).unwrap()), all, "{list}");
         }
-        let required: Vec<String> = all.iter().filter(|name| *name != "warren_0.10.0").cloned().collect();
-        for list in ["-warren_0.10.0", "khepri_db,warren_0.1.0"] {
+        let required: Vec<String> = all.iter().filter(|name| *name != "warren_0.11.0").cloned().collect();
+        for list in ["-warren_0.11.0", "khepri_db,warren_0.1.0"] {
             assert_eq!(own(Forced::parse(list).unwrap()), required, "{list}");
         }
-        assert_eq!(Forced::parse("-warren_0.9.0,-khepri_db").unwrap().ineffective(&registry), ["warren_0.9.0"]);
+        assert_eq!(Forced::parse("-warren_0.10.0,-khepri_db").unwrap().ineffective(&registry), ["warren_0.10.0"]);
     }
 
     #[test]

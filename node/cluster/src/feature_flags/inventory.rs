@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::catalogue::WARREN_0_9;
+use super::catalogue::WARREN_0_10;
 use super::registry::{Properties, RequireLevel, Stability};
 
 /// The error code for nodes whose flags are incompatible.
@@ -68,16 +68,16 @@ impl Inventory {
         }
     }
 
-    /// Whether the node runs Warren 0.9.
+    /// Whether the node runs Warren 0.10.
     pub fn is_of_previous_release(&self) -> bool {
-        major_and_minor(&self.version) == Some((0, 9))
+        major_and_minor(&self.version) == Some((0, 10))
     }
 
     /// Whether the node runs the previous release, and still uses formats and messages that are older than it.
     ///
     /// A node without data does not count. It has not even the hard-required flags, and adopts those of its cluster.
     fn has_unfinished_upgrade(&self) -> bool {
-        self.is_of_previous_release() && self.enabled.contains("feature_flags_v2") && self.has_off(WARREN_0_9)
+        self.is_of_previous_release() && self.enabled.contains("feature_flags_v2") && self.has_off(WARREN_0_10)
     }
 
     /// Whether the node knows the flag and has it off.
@@ -124,8 +124,8 @@ impl Incompatible {
                 format!("{a} runs version {va} and {b} version {vb}; only adjacent minor versions are compatible")
             }
             Incompatible::UnfinishedUpgrade(node) => format!(
-                "{node} has not enabled the feature flag {WARREN_0_9}, which this release requires; run `warren ctl \
-                 enable_feature_flag {WARREN_0_9}` while all nodes run 0.9, and then upgrade"
+                "{node} has not enabled the feature flag {WARREN_0_10}, which this release requires; run `warren ctl \
+                 enable_feature_flag {WARREN_0_10}` while all nodes run 0.10, and then upgrade"
             ),
         }
     }
@@ -260,14 +260,14 @@ pub(crate) mod tests {
 
     #[test]
     fn a_member_of_the_previous_release_needs_its_flag() {
-        let known = ["feature_flags_v2", WARREN_0_9];
+        let known = ["feature_flags_v2", WARREN_0_10];
         let at = |version: &str, enabled: &[&str]| Inventory { version: version.into(), ..node("b", &known, enabled) };
-        let check = |peer| check_compatible(&Inventory { node: "a".into(), ..at("0.10.0", &known[..1]) }, &[peer]);
+        let check = |peer| check_compatible(&Inventory { node: "a".into(), ..at("0.11.0", &known[..1]) }, &[peer]);
 
-        assert_eq!(check(at("0.9.0", &known[..1])), Err(Incompatible::UnfinishedUpgrade("b".into())));
-        assert_eq!(check(at("0.9.0", &known)), Ok(()));
-        assert_eq!(check(at("0.9.0", &[])), Ok(()), "a node without data");
-        assert_eq!(check(at("0.10.0", &known[..1])), Ok(()), "a whole cluster that starts on older data");
+        assert_eq!(check(at("0.10.0", &known[..1])), Err(Incompatible::UnfinishedUpgrade("b".into())));
+        assert_eq!(check(at("0.10.0", &known)), Ok(()));
+        assert_eq!(check(at("0.10.0", &[])), Ok(()), "a node without data");
+        assert_eq!(check(at("0.11.0", &known[..1])), Ok(()), "a whole cluster that starts on older data");
     }
 
     #[test]

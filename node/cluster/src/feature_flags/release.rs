@@ -7,17 +7,17 @@ use super::catalogue;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "the variants are version numbers")]
 pub enum Release {
-    V0_10,
+    V0_11,
 }
 
 impl Release {
     /// All releases in the order of their variants, so that a variant is its own index.
-    pub(super) const ALL: [Release; 1] = [Release::V0_10];
+    pub(super) const ALL: [Release; 1] = [Release::V0_11];
 
     /// The name of the release's feature flag.
     pub const fn flag(self) -> &'static str {
         match self {
-            Release::V0_10 => catalogue::WARREN_0_10,
+            Release::V0_11 => catalogue::WARREN_0_11,
         }
     }
 }

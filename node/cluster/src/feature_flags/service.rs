@@ -355,9 +355,6 @@ impl FeatureFlags {
                 () = warren_env::tick::sleep(TICK) => tick.is_multiple_of(COMPARE),
                 () = self.compare.notified() => true,
             };
-            if let Some(transport) = self.cluster.transport.get() {
-                transport.set_may_idle(self.has(Release::V0_10));
-            }
             self.publish_enabled().await;
             if tick.is_multiple_of(WRITE_AGAIN) {
                 self.member.write_again();

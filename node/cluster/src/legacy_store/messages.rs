@@ -136,8 +136,8 @@ pub(super) struct Response {
     pub progress: Option<Progress>,
     #[prost(bool, tag = "7")]
     pub has_unpublished: bool,
-    /// Whether the node has `warren_0.10.0`. One without it may run 0.9, now or after a rollback. It publishes a batch at
-    /// once, and gets neither [`Call::Promise`] nor [`Call::Publish`].
+    /// Whether the node has `warren_0.10.0`. Without it, the node still follows the rules of its stored tables: it
+    /// publishes a batch at once, and gets neither [`Call::Promise`] nor [`Call::Publish`].
     #[prost(bool, tag = "8")]
     pub is_upgraded: bool,
 }

@@ -22,7 +22,7 @@ use super::messages::{Header, Request, Response};
 use super::round::RoundResult;
 use crate::abandon::{EXIT_INTERNAL, EXIT_LOG_WRITE_FAILED, abandon};
 use crate::alarms::{self, Alarms};
-use crate::feature_flags::Release;
+use crate::feature_flags::catalogue::WARREN_0_10;
 use crate::feature_flags::states::States;
 use crate::metadata::Metadata;
 use crate::metadata::side::OwnRound;
@@ -143,7 +143,7 @@ impl Environment for NodeEnvironment {
     }
 
     fn is_upgraded(&self) -> bool {
-        self.flags.registry().id(Release::V0_10.flag()).is_some_and(|id| self.flags.is_on(id))
+        self.flags.registry().id(WARREN_0_10).is_some_and(|id| self.flags.is_on(id))
     }
 
     fn pause(&self) {

@@ -25,8 +25,7 @@ pub struct ToQueue {
     pub from: SessionRef,
     /// In the session's order.
     pub items: Vec<QueueItem>,
-    /// The request's place in the session's ordered stream. `None` for a request outside that stream, and from nodes
-    /// before 0.4.0.
+    /// The request's place in the session's ordered stream. `None` for a request outside that stream.
     pub position: Option<Position>,
 }
 
@@ -175,7 +174,7 @@ pub enum QueueRequest {
         serial: u64,
     },
     /// Give a consumer more time for the messages that it holds, but no more than a whole timeout from now. A resend
-    /// only makes a timeout later. It needs `warren_0.10.0`, and in a replicated queue machine version 10.
+    /// only makes a timeout later. A replicated queue needs machine version 10 for it.
     Postpone {
         /// The consumer's key.
         key: Reference,
@@ -202,8 +201,7 @@ pub enum QueueRequest {
         /// The outcome.
         modification: Box<Modification>,
     },
-    /// Deliver the messages that are deferred under some tokens to a consumer. Only quorum queues support it, and it
-    /// needs `warren_0.9.0` and machine version 9.
+    /// Deliver the messages that are deferred under some tokens to a consumer. Only quorum queues support it.
     Claim {
         /// The consumer's tag. Its key is unknown until the attach has been answered, which a claim need not await.
         tag: Bytes,

@@ -63,7 +63,7 @@ pub struct QueueStats {
     pub in_memory: u64,
     /// The memory of the messages counted in `in_memory`. For a quorum queue, the memory of its references to messages.
     pub memory_bytes: u64,
-    /// Shows whether the queue may have lost messages. `None` for streams and mailboxes, and from nodes before 0.4.0.
+    /// Shows whether the queue may have lost messages. `None` for streams and mailboxes.
     pub continuity: Option<Continuity>,
 }
 

@@ -267,7 +267,7 @@ pub(super) struct TransferStatus {
     /// What a stream holds.
     #[prost(message, optional, tag = "6")]
     pub extent: Option<StreamSegment>,
-    /// One for each probe. Nodes before 0.8 neither send nor read this field and the next.
+    /// One for each probe.
     #[prost(message, repeated, tag = "7")]
     pub fingerprints: Vec<Fingerprint>,
     /// The checksum of the last chunk of `extent`.

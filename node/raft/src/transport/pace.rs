@@ -13,8 +13,8 @@ use std::time::Duration;
 use warren_env::time::Instant;
 use warren_proto::peer::BeatPace;
 
+use super::Inner;
 use super::liveness::{BEAT_INTERVAL, IDLE_BEAT_INTERVAL};
-use super::{Inner, Transport};
 
 /// How long a node stays active after its last traffic. It outlasts the suspicion of a peer that froze with a request.
 const ACTIVE_TIME: Duration = Duration::from_millis(1200);
@@ -22,7 +22,6 @@ const ACTIVE_TIME: Duration = Duration::from_millis(1200);
 /// What other threads share with the task that sends heartbeats.
 #[derive(Default)]
 pub(super) struct Activity {
-    may_idle: AtomicBool,
     /// There was traffic since the last heartbeat.
     has_traffic: AtomicBool,
 }
@@ -43,7 +42,6 @@ impl Pacer {
             self.active_until = now + ACTIVE_TIME;
         }
         match of_peers {
-            _ if !activity.may_idle.load(Ordering::Relaxed) => BeatPace::BeatRegular,
             _ if now < self.active_until => BeatPace::BeatActive,
             BeatPace::BeatActive => BeatPace::BeatAlerted,
             BeatPace::BeatAlerted => BeatPace::BeatRegular,
@@ -58,13 +56,6 @@ pub(super) fn interval(pace: BeatPace) -> Duration {
 
 pub(super) fn is_probe(pace: BeatPace) -> bool {
     matches!(pace, BeatPace::BeatActive | BeatPace::BeatAlerted)
-}
-
-impl Transport {
-    /// Sets whether all peers understand idle heartbeats. A node of 0.9 would suspect their sender.
-    pub fn set_may_idle(&self, may_idle: bool) {
-        self.inner.activity.may_idle.store(may_idle, Ordering::Relaxed);
-    }
 }
 
 impl Inner {
@@ -99,9 +90,6 @@ mod tests {
         let start = Instant::now();
         let (mut pacer, activity) = (Pacer::new(start), Activity::default());
         let later = start + ACTIVE_TIME;
-        assert_eq!(pacer.choose(&activity, BeatIdle, later), BeatRegular, "a peer may run 0.9");
-
-        activity.may_idle.store(true, Ordering::Relaxed);
         let paces = [BeatActive, BeatAlerted, BeatRegular].map(|peers| pacer.choose(&activity, peers, later));
         assert_eq!(paces, [BeatAlerted, BeatRegular, BeatIdle]);
 

@@ -38,7 +38,7 @@ pub(super) const HEADER: &str = "warren-relay";
 /// Its first byte begins neither HTTP/2's preface nor a TLS record.
 pub(super) const PREAMBLE: &[u8; 8] = b"WRELAY1\n";
 const CONNECTED: u8 = 1;
-/// The code with which a node refuses a ticket although it hears the target. Nodes before 0.4.0 never use it.
+/// The code with which a node refuses a ticket although it hears the target.
 pub(super) const TARGET_IS_HEARD: Code = Code::FailedPrecondition;
 
 /// Tickets and relayed connections at once. A pair of nodes needs ten; with two buffers each they take 16 MiB.

@@ -34,7 +34,7 @@ pub(super) struct RoundTrip {
 }
 
 impl RoundTrip {
-    /// Starts from the time that it took to open the lane. A peer before 0.4.0 gives no other sample.
+    /// Starts from the time that it took to open the lane.
     pub fn new(first: Duration) -> Self {
         RoundTrip { samples: [first; SAMPLES], timed: None }
     }

@@ -25,7 +25,7 @@ impl Transport {
 
     /// Puts a payload on the queue lane that has no other copy. It waits for as long as the lane has no connection, and
     /// reaches the peer's process once, however often the connection breaks. Returns false if the lane is full or the
-    /// peer is unknown. A peer before 0.4.0 still loses what was on a broken connection.
+    /// peer is unknown.
     pub fn send_retained(&self, peer: NodeId, payload: Bytes) -> bool {
         self.push(peer, Lane::Queue, Frame { kind: Some(frame::Kind::Broker(payload)) }, OnBreak::Resend).is_ok()
     }

@@ -108,7 +108,6 @@ fn time_until(network: &Network, nodes: &[&Node], done: impl Fn(u64) -> bool) ->
 /// Two nodes that have had no traffic for three seconds and `extra_ms`.
 fn idle_pair(extra_ms: u64) -> (Network, Node, Node) {
     let (network, a, b) = pair();
-    [&a, &b].iter().for_each(|node| node.transport.set_may_idle(true));
     time_until(&network, &[&a, &b], |ms| ms == 3000 + extra_ms);
     (network, a, b)
 }

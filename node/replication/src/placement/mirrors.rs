@@ -3,7 +3,6 @@
 //! The first of these decides: a conversion to a quorum queue, an `ha-mode` policy, and the default that is stored with
 //! the queue. A queue that none of them replicates still gets a group of its own while it moves to another node.
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_metastore::records::{MoveStage, MqttSession, Queue, QueueKind, StandbyOrigin};
 use warren_policy::Mirrors;
@@ -52,8 +51,7 @@ impl Placer {
     pub fn mirrors_under(&self, queue: &Queue, by_policy: Option<Mirrors>) -> Option<Mirrors> {
         match by_policy {
             _ if queue.exclusive_owner.is_some() => None,
-            // Nodes of 0.9 make a group of one member for this policy.
-            Some(Mirrors::Exactly(1)) if self.flags.has(Release::V0_10) => None,
+            Some(Mirrors::Exactly(1)) => None,
             // While mirroring is disabled, a policy mirrors no further queue, but queues that have replicas keep them.
             Some(mirrors) if !queue.members.is_empty() || check_enabled(&self.flags, &self.metadata).is_ok() => {
                 Some(mirrors)
@@ -85,12 +83,9 @@ impl Placer {
         queue.is_replicated() && StandbyOrigin::get(&self.metadata.tree()).is_ok_and(was_followed)
     }
 
-    /// The feature flag without which no queue is replicated by default, unless all are enabled.
+    /// The feature flag without which no queue is replicated by default, unless it is enabled.
     pub fn flag_missing_for_replicas(&self) -> Option<&'static str> {
-        if self.metadata.is_legacy() {
-            return Some(KHEPRI_DB);
-        }
-        (!self.flags.has(Release::V0_10)).then_some(Release::V0_10.flag())
+        self.metadata.is_legacy().then_some(KHEPRI_DB)
     }
 
     /// Whether a queue is to be mirrored only because of its default, so that nobody has asked for its conversion.

@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use warren_broker::access::{Permission, Resource};
-use warren_broker::feature_flags::Release;
 use warren_broker::operations::admin::check_unprotected;
 use warren_broker::{Broker, BrokerError};
 use warren_management::peer_commands::PeerCommand;
@@ -84,10 +83,6 @@ pub async fn start(broker: &Arc<Broker>, actor: &Actor, vhost: &str, queue: &str
     }
     broker.check_not_standby(vhost)?;
     spec.check()?;
-    // A leader of 0.9 would ignore the id, and take every message.
-    if spec.conditions.has_id() {
-        broker.feature_flags().require(Release::V0_10, "selecting messages by id").map_err(BrokerError::from)?;
-    }
     if !matches!(source.kind, QueueKind::Classic | QueueKind::Quorum) {
         return Err(JobError::QueueType { queue: queue.to_owned(), kind: source.kind.name() }.into());
     }

@@ -41,7 +41,7 @@ pub enum Call {
     Tallies {
         from: JobId,
     },
-    /// Asks whether the node's configuration has this static shovel. Nodes before 0.10 do not know the call.
+    /// Asks whether the node's configuration has this static shovel.
     HasStatic(String),
 }
 

@@ -10,7 +10,6 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
 use warren_broker::extension::{Author, Extension, FailedShovel, SHOVEL, UPSTREAM};
-use warren_broker::feature_flags::Release;
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
 use warren_client::{Tls, Uri};
@@ -28,7 +27,7 @@ use crate::federation::{Upstream, check_set};
 use crate::job::{self, Job, JobId, Jobs, Key, Kind};
 use crate::lease::Lease;
 use crate::placement::LeaseRequest;
-use crate::shovel::{Shovel, UNROUTABLE};
+use crate::shovel::Shovel;
 use crate::status::{Report, Status};
 use crate::worker::{Stop, Worker};
 
@@ -355,12 +354,6 @@ impl Extension for Service {
     fn validate(&self, author: &Author<'_>, vhost: &str, component: &str, value: &Value) -> Vec<String> {
         if component != SHOVEL && crate::federation::asks_to_move(value) && !author.is_administrator {
             return vec!["only an administrator may set the key move or all-queues".to_owned()];
-        }
-        if component == SHOVEL
-            && value.get(UNROUTABLE).is_some()
-            && let Err(error) = self.broker.feature_flags().require(Release::V0_10, UNROUTABLE)
-        {
-            return vec![error.to_string()];
         }
         let check =
             |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(author, protocol, uri)).collect::<Vec<_>>();

@@ -41,7 +41,7 @@ pub struct Progress {
     pub pending: u64,
     pub unconfirmed: u64,
     pub remaining: Option<u64>,
-    /// Messages that wait for a route. Nodes before 0.10 do not send the field.
+    /// Messages that wait for a route.
     #[serde(default)]
     pub unroutable: u64,
 }
@@ -63,9 +63,6 @@ pub struct Status {
     /// When the worker entered the state `Failed`. Unlike `changed_ms`, a new reason does not reset it.
     #[serde(skip)]
     failed_since: Option<Instant>,
-    /// Other nodes get it as a part of `reason`.
-    #[serde(skip)]
-    warning: Option<Warning>,
 }
 
 impl Status {
@@ -81,15 +78,6 @@ impl Status {
             forwarded_earlier: 0,
             tallies: BTreeMap::new(),
             failed_since: None,
-            warning: None,
-        }
-    }
-
-    fn full_reason(&self) -> Option<String> {
-        match (&self.reason, &self.warning) {
-            (Some(reason), Some(warning)) => Some(format!("{reason}; {}", warning.text)),
-            (None, Some(warning)) => Some(warning.text.clone()),
-            (reason, None) => reason.clone(),
         }
     }
 
@@ -187,31 +175,6 @@ impl Status {
     }
 }
 
-/// A danger that lasts while the worker forwards its messages, and so is independent of its state.
-#[derive(Debug, Clone)]
-struct Warning {
-    text: String,
-    since: Instant,
-}
-
-/// Sets the warning of a status, and removes it when dropped.
-pub struct WarningGuard<'a>(&'a Report);
-
-impl WarningGuard<'_> {
-    /// Returns whether the status had no warning before.
-    pub fn set(&self, text: String) -> bool {
-        let warning = &mut self.0.0.lock().warning;
-        let since = warning.as_ref().map_or_else(Instant::now, |earlier| earlier.since);
-        warning.replace(Warning { text, since }).is_none()
-    }
-}
-
-impl Drop for WarningGuard<'_> {
-    fn drop(&mut self) {
-        self.0.0.lock().warning = None;
-    }
-}
-
 /// A worker's current status.
 pub struct Report(Mutex<Status>);
 
@@ -220,31 +183,22 @@ impl Report {
         Report(Mutex::new(status))
     }
 
-    /// The status, whose reason includes the warning.
     pub fn get(&self) -> Status {
-        let mut status = self.0.lock().clone();
-        status.reason = status.full_reason();
-        status.warning = None;
-        status
-    }
-
-    pub fn warning(&self) -> WarningGuard<'_> {
-        WarningGuard(self)
+        self.0.lock().clone()
     }
 
     pub fn state(&self) -> State {
         self.0.lock().state
     }
 
-    /// Describes the failure or the warning of a shovel, if that has lasted for at least `duration`.
+    /// Describes the failure of a shovel, if that has lasted for at least `duration`.
     pub fn failure(&self, duration: Duration) -> Option<FailedShovel> {
         let status = self.0.lock();
-        let since =
-            status.failed_since.into_iter().chain(status.warning.as_ref().map(|warning| warning.since)).min()?;
+        let since = status.failed_since?;
         (since.elapsed() >= duration).then(|| FailedShovel {
             vhost: status.vhost().map(str::to_owned),
             name: status.name().to_owned(),
-            reason: status.full_reason().unwrap_or_default(),
+            reason: status.reason.clone().unwrap_or_default(),
         })
     }
 
@@ -313,21 +267,5 @@ mod tests {
 
         report.set(State::Running, None);
         assert_eq!(report.failure(Duration::ZERO), None);
-    }
-
-    #[test]
-    fn a_warning_shows_in_every_state_until_its_cause_ends() {
-        let report = Report::new(Status::new(Key::shovel(Kind::Dynamic, "/", "s"), None, None));
-        let warning = report.warning();
-        assert!(warning.set("danger".into()));
-
-        report.set(State::Failed, Some("error".into()));
-        assert_eq!(report.get().to_json()["reason"], "error; danger");
-        report.set(State::Running, None);
-        assert_eq!(report.get().to_json()["state"], "running");
-        assert_eq!(report.failure(Duration::ZERO).unwrap().reason, "danger");
-
-        drop(warning);
-        assert_eq!((report.get().reason, report.failure(Duration::ZERO)), (None, None));
     }
 }

@@ -11,7 +11,6 @@ use tokio::time::{sleep, timeout};
 use warren_broker::Broker;
 use warren_broker::events::EventKind;
 use warren_broker::extension::SHOVEL;
-use warren_broker::feature_flags::Release;
 use warren_metastore::records::{Cluster, Parameter};
 use warren_proto::ids::Reference;
 
@@ -44,7 +43,7 @@ pub enum Stop {
 pub enum Ended {
     /// The shovel has reached its `src-delete-after`, or the end of its lifetime.
     Finished,
-    /// The worker connects again at once, to go on with another queue.
+    /// A link connects again at once, to go on with another queue.
     QueueChanged,
 }
 
@@ -78,11 +77,6 @@ pub struct Worker {
 impl Worker {
     pub fn cluster_name(&self) -> String {
         Cluster::name(&self.broker.metadata().tree()).ok().flatten().unwrap_or_default()
-    }
-
-    /// Whether all nodes run 0.10 or later, and none can go back.
-    pub fn is_upgraded(&self) -> bool {
-        self.broker.feature_flags().has(Release::V0_10)
     }
 
     /// How long the ends of a pump may take to close.
@@ -307,9 +301,7 @@ impl Worker {
             pump.close(self.close_timeout()).await;
         }
         if let Some(mut pump) = pumps.forward.take() {
-            // Draining ends a pump's quota, so a shovel that goes on would count as finished. Its pump is idle anyway.
-            let goes_on = self.key.kind.is_shovel() && matches!(outcome, Ok(Ended::QueueChanged));
-            if outcome.is_ok() && !goes_on {
+            if outcome.is_ok() {
                 pump.drain().await;
             }
             self.report.closed(pump.progress());

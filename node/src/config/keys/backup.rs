@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use warren_backup::schedule::Settings;
-use warren_backup::{Address, AddressingStyle, Error};
+use warren_backup::{Address, AddressingStyle};
 
 use super::{Draft, Key, key, set};
 use crate::config::value::{self, ValueError};
@@ -29,8 +29,6 @@ pub(super) const KEYS: &[Key] = &[
     key("backup.rate", "", "megabytes per second that a run writes or reads, at most").parsed(|d, _, v| {
         set(&mut d.settings.backup.rate, value::integer(v, 1..=1_000_000).map(|n| NonZeroU32::new(n as u32)))
     }),
-    key("backup.format", "", "may only be `2`, the one [format](message-tools.md#formats) that is written")
-        .parsed(|d, _, v| set(&mut d.settings.backup.format, value::integer(v, 1..=2).map(Some))),
     key("backup.s3.endpoint", "", "the URL of a [store](message-tools.md#s3) other than AWS")
         .parsed(|d, _, v| text(&mut d.settings.backup.s3.endpoint, v)),
     key("backup.s3.region", "", "the bucket's region").parsed(|d, _, v| text(&mut d.settings.backup.s3.region, v)),
@@ -103,9 +101,6 @@ fn file(field: &mut Option<String>, path: &str) -> Result<(), ValueError> {
 pub fn check(settings: &Settings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
     let problem = |text: String| Problem::new(Origin::File("configuration".into()), text);
     problems.extend(settings.s3.check().err().map(|error| problem(format!("backup.s3: {error}"))));
-    if settings.format == Some(1) {
-        problems.push(problem(format!("backup.format: {}", Error::InvalidFormat)));
-    }
 
     // The keys of S3 serve the commands too, and so need no destination.
     let unscheduled = Settings { s3: settings.s3.clone(), ..Draft::new(String::new()).settings.backup };

@@ -134,7 +134,7 @@ pub(super) const KEYS: &[Key] = &[
         let oldest = MACHINE_VERSIONS.start().0;
         let newest = MACHINE_VERSIONS.end().0;
         let limit = MachineVersion(value::integer(v, oldest.into()..=newest.into())? as u16);
-        d.caution = (limit < OLDEST_SERVED).then_some("is read as 8, since no queue serves at a lower machine version");
+        d.caution = (limit < OLDEST_SERVED).then_some("is read as 9, since no queue serves at a lower machine version");
         set(&mut d.settings.queues.machine_version, Ok(limit.max(OLDEST_SERVED)))
     })
     .unset("the newest")

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_metastore::projections::View;
 use warren_metastore::records::GlobalParameter;
@@ -270,8 +269,7 @@ impl Broker {
         });
 
         // Only changed files may replace the cluster's record: another node may have applied newer files meanwhile.
-        let is_due = of_cluster.as_ref().is_none_or(|known| is_news && *known != applied);
-        if is_due && self.feature_flags().has(Release::V0_10) {
+        if of_cluster.as_ref().is_none_or(|known| is_news && *known != applied) {
             record::store_in_cluster(&self.metadata, &applied).await?;
         }
         let hash = GlobalParameter::get(&tree, IMPORTED_HASH).ok().flatten();

@@ -1,6 +1,5 @@
 //! Discarding the dead letters that wait in their source queue.
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_error::BrokerError;
 use warren_metastore::records::QueueKind;
@@ -16,7 +15,6 @@ impl Topology {
     #[warren_env::boxed]
     pub async fn discard_dead_letters(&self, actor: &Actor, vhost: &str, name: &str) -> Result<u64, AdminError> {
         let queue = self.authorised_queue(actor, Permission::Read, vhost, name).await?;
-        self.flags.require(Release::V0_10, "discarding dead letters").map_err(BrokerError::from)?;
         if self.metadata.is_standby_vhost(vhost) {
             return Err(write_failed(WriteError::Standby, "discarding the dead letters of queue", name).into());
         }

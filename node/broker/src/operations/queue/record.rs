@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::now_ms;
 use warren_metastore::projections::Policies;
 use warren_metastore::records::{Definition, Member, Queue, QueueKind, SessionOwner};
@@ -98,7 +97,7 @@ impl Topology {
             created_ms: now_ms(),
             ..Queue::default()
         };
-        if takes_default_replicas(&queue) && self.flags.has(Release::V0_10) {
+        if takes_default_replicas(&queue) {
             queue.set_default_replicas(self.config.queues.classic_replicas);
         }
 

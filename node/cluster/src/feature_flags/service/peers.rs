@@ -14,7 +14,7 @@ use warren_raft::transport::{CallError, CallTarget, Incompatibility, Introductio
 use super::{FeatureFlags, FlagsError};
 use crate::feature_flags::Release;
 use crate::feature_flags::advertised::AdvertisedFlags;
-use crate::feature_flags::catalogue::WARREN_0_9;
+use crate::feature_flags::catalogue::WARREN_0_10;
 use crate::feature_flags::controller::Nodes;
 use crate::feature_flags::inventory::{
     INCOMPATIBLE_FLAGS, INCOMPATIBLE_VERSION, Incompatible, Inventory, check_compatible,
@@ -54,7 +54,7 @@ impl FeatureFlags {
     /// Peers that do not reply are not waited for, since the whole cluster may have been stopped for the upgrade.
     #[warren_env::boxed]
     pub async fn check_peers_are_ready(&self, transport: &Transport, peers: &[Peer]) -> Result<(), FlagsError> {
-        if self.has(Release::V0_10) {
+        if self.has(Release::V0_11) {
             return Ok(());
         }
         let problems = join_all(peers.iter().map(|peer| self.why_not_ready(transport, peer))).await;
@@ -66,7 +66,7 @@ impl FeatureFlags {
         match ASK.ask(transport, address(), &Ask::Inventory, READINESS_TIMEOUT).await {
             // Once this node has the flag, a peer without it has been left behind, and must not keep this node down.
             Err(CallError::Failed { code, message }) if code == INCOMPATIBLE_FLAGS || code == INCOMPATIBLE_VERSION => {
-                return (!self.is_enabled(WARREN_0_9)).then_some(message);
+                return (!self.is_enabled(WARREN_0_10)).then_some(message);
             }
             Ok(AskReply::Inventory(theirs)) if theirs.is_of_previous_release() => {}
             _ => return None,
@@ -77,7 +77,7 @@ impl FeatureFlags {
         match ASK.ask(transport, address(), &Ask::Behind(version), READINESS_TIMEOUT).await {
             Ok(AskReply::Behind(behind)) if behind.nodes.contains(&peer.name) => Some(format!(
                 "{} does not offer machine version {version}, which this release requires; remove \
-                 quorum_queue.machine_version_limit from all nodes, restart them on 0.9, and then upgrade",
+                 quorum_queue.machine_version_limit from all nodes, restart them on 0.10, and then upgrade",
                 peer.name
             )),
             _ => None,

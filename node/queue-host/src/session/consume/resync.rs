@@ -53,8 +53,7 @@ impl Consuming {
             let Some(stream) = driver.streams.get_mut(&consumer.group) else { continue };
             let is_overdue = now.duration_since(resync.asked) >= ASK_AFTER;
 
-            // A node before 0.3.0 does not reply unless it leads. After a timeout, the session therefore asks the
-            // leader that this node's member follows.
+            // The node that was asked may be silent, so after a timeout ask the leader that this node's member follows.
             let known = is_overdue.then(|| driver.router.known_leader(stream.target())).flatten();
             let known = known.filter(|node| driver.router.queue_transport().is_up(*node));
             moved.extend(known.map(|leader| (consumer.group, leader)));

@@ -16,8 +16,7 @@
 //! - **Nothing takes effect twice.** The machine drops a publish whose sequence number it has seen, and commands are
 //!   idempotent. An unreplicated queue forgets those numbers in a [`restart`].
 //! - **Nothing passes a gap.** The [`Sequencer`](crate::queue_rpc::sequencer::Sequencer) refuses a request unless it
-//!   accepted the one before. A node before 0.4.0 has no sequencer. After a lost request it keeps only publishes in
-//!   order, and the stream needs the precaution in [`legacy`].
+//!   accepted the one before.
 
 mod buffer;
 mod commands;

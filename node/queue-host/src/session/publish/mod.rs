@@ -17,7 +17,6 @@ use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 
-use warren_cluster::feature_flags::Release;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 use warren_raft::defect::Defect;
@@ -234,11 +233,6 @@ impl Publishing {
     /// Appends a publish to one queue's stream, unless the stream refuses publishes.
     fn enqueue_at(&mut self, driver: &mut Driver, target: &Arc<QueueTarget>, mut publish: PendingPublish) {
         let needs_confirm = publish.addressing == Addressing::Direct && !driver.options.skips_unavailable_qos0;
-        // Only from 0.10 on can a request to another node say that it needs no sync.
-        let router = &driver.router;
-        publish.needs_sync = publish.needs_sync
-            || !router.feature_flags().has(Release::V0_10) && target.sole_node() != Some(router.me());
-
         let mut stream = driver.stream_to(target);
         if needs_confirm {
             stream.require_confirms();

@@ -2,7 +2,7 @@
 //!
 //! Raft answers every append, but the answer to a notice repeats an acknowledgement that the follower has already
 //! made. The leader therefore marks its notices, and a follower answers a marked one only to reject it. If the earlier
-//! acknowledgement was lost, the next heartbeat leads to an unmarked append. Followers before 0.7.0 ignore the mark.
+//! acknowledgement was lost, the next heartbeat leads to an unmarked append.
 
 use bytes::Bytes;
 use raft::ProgressState;

@@ -43,8 +43,8 @@ impl Upload {
 impl<'a> Writer<'a> {
     /// Takes an empty store for one backup. That also tests the store before the cluster is asked for anything.
     pub fn reserve(store: &'a dyn Store, run: &Run) -> Result<Self> {
-        // If two backups race for one store, the loser fails here, and deletes none of the winner's files. A directory
-        // is taken with a file that both formats have, because a tool of 0.9 may write format 1.
+        // If two backups race for one store, the loser fails here, and deletes none of the winner's files. The tool of
+        // 0.10 takes a directory with its empty definitions first, so the order is the same here.
         let is_reserved = store.prepare()?
             && (store.directory().is_none() || store.put_new(DEFINITIONS, &[])?)
             && store.put_new(RUN, &stored::to_json(run)?)?;

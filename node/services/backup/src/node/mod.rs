@@ -75,7 +75,7 @@ impl Node {
             _ if request.forwarded => self.broker.me(),
             Operation::Scan { queue, .. } | Operation::ScanResults(queue) => self.leader(queue).await?,
             Operation::Search(queue, selection) => {
-                self.check_search(selection)?;
+                selection.conditions.check()?;
                 self.leader(queue).await?
             }
             Operation::Take(_, Take { cursor: Some(cursor), .. }) => self.node_of_take(cursor),
@@ -167,7 +167,6 @@ impl Node {
             }
             Operation::Read(cursor) => return self.read_scan(cursor.id).await,
             Operation::Survey => return self.survey().map(Reply::new),
-            Operation::AwaitResults => return Ok(Reply::new(self.await_results().await)),
             Operation::LateResults => return Ok(Reply::new(self.late_results().await)),
             Operation::ScanResults(queue) => return self.scan_results(&queue).await.map(Reply::new),
             Operation::Drains => return Ok(Reply::new(self.drains().await)),

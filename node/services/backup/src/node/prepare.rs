@@ -32,8 +32,6 @@ impl Node {
         let users = User::list(view.tree())?.iter().map(|user| user.name.to_string()).collect();
         Ok(Survey {
             users,
-            has_warren_0_4: true,
-            has_warren_0_7: true,
             has_warren_0_8: true,
             can_search: true,
             vhosts: view.vhosts().map(|vhost| vhost.name.to_string()).collect(),

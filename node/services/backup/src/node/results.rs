@@ -8,23 +8,16 @@ use warren_management::Result;
 use warren_proto::ids::GroupId;
 
 use super::Node;
-use crate::leases::Gap;
-use crate::protocol::answers::{LateResults, Notices, ResultScans};
+use crate::protocol::answers::{LateResults, ResultScans};
 use crate::{Error, QueueName};
 
-/// How long a backup in format 1, which a tool of 0.9 may write, waits for the results that it cannot save.
-const RESULTS_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long other backups wait. A result that is saved on its way may also be saved in its target.
+/// How long a backup waits for results. One that is saved on its way may also be saved in its target.
 const LATE_AFTER: Duration = Duration::from_secs(2);
 
 impl Node {
-    pub(super) async fn await_results(&self) -> Notices {
-        let sources = self.sources_after(RESULTS_TIMEOUT).await;
-        Notices { notices: sources.iter().map(|queue| format!("{queue} {}", Gap::Results)).collect() }
-    }
-
     pub(super) async fn late_results(&self) -> LateResults {
-        LateResults { sources: self.sources_after(LATE_AFTER).await }
+        let groups = self.broker.queue_hosts().await_results(LATE_AFTER).await;
+        LateResults { sources: groups.into_iter().filter_map(|group| self.name_of(group)).collect() }
     }
 
     pub(super) async fn scan_results(&self, source: &QueueName) -> Result<ResultScans> {
@@ -39,11 +32,6 @@ impl Node {
             }
         }
         Ok(reply)
-    }
-
-    async fn sources_after(&self, timeout: Duration) -> Vec<QueueName> {
-        let groups = self.broker.queue_hosts().await_results(timeout).await;
-        groups.into_iter().filter_map(|group| self.name_of(group)).collect()
     }
 
     fn name_of(&self, group: GroupId) -> Option<QueueName> {

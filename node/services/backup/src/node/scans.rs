@@ -8,7 +8,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::task::AbortHandle;
-use warren_broker::feature_flags::Release;
 use warren_broker::meter::Charge;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::queue::scan::Scan;
@@ -123,13 +122,6 @@ impl Node {
             return Ok(Reply::new(QueuePart { found, largest, cursor: Some(self.park(open)), ..QueuePart::default() }));
         }
         self.advance_queue(open, found).await
-    }
-
-    /// Refuses invalid conditions, and any search while the queue's leader may be too old for it.
-    pub(super) fn check_search(&self, selection: &Selection) -> Result<()> {
-        selection.conditions.check()?;
-        let flags = self.broker.feature_flags();
-        Ok(flags.require(Release::V0_10, "selecting the messages of an export").map_err(BrokerError::from)?)
     }
 
     /// Opens a search, and reads no page yet.

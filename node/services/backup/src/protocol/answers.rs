@@ -84,10 +84,7 @@ pub struct QueuePart {
 pub struct Survey {
     pub users: Vec<String>,
     pub vhosts: Vec<String>,
-    /// A node always sends this field and the next two as true. A tool of 0.9 takes an absent one for a disabled
-    /// feature flag, and would then make no consistent cut.
-    pub has_warren_0_4: bool,
-    pub has_warren_0_7: bool,
+    /// Always true. The tool of 0.10 refuses a cluster that does not send it.
     pub has_warren_0_8: bool,
     /// Whether the node knows the operation `Search`.
     pub can_search: bool,
@@ -154,7 +151,7 @@ pub struct Leased {
     pub unbroken: bool,
 }
 
-/// Answers `Define`, `CompareRetention` and `AwaitResults`.
+/// Answers `Define` and `CompareRetention`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Notices {

@@ -191,9 +191,6 @@ pub enum Operation {
     /// Asks whether a queue that this node knows to be deleted still passes messages on. Gives a notice for each
     /// node that is down and may have one.
     Drains,
-    /// Waits for the results of earlier atomic commits. Gives a notice for each queue whose results have not arrived.
-    /// Only a tool of 0.9 sends it, for a backup in format 1.
-    AwaitResults,
     /// Suspends moves of messages or queue expiry on every node, or renews that suspension. A `ttl_ms` of 0 ends it.
     Hold {
         hold: Suspension,
@@ -217,8 +214,7 @@ pub enum Operation {
     ScanResults(QueueName),
     /// Asks whether this node is close to its disk alarm.
     DiskRoom,
-    /// Opens the scan of an export whose pages have only the selected messages. It is an operation of its own, because
-    /// a node of 0.9 would ignore a new field of `Scan` and send every message.
+    /// Opens the scan of an export whose pages have only the selected messages.
     Search(QueueName, Box<Selection>),
 }
 

@@ -18,8 +18,6 @@ pub struct Settings {
     pub keep: usize,
     /// Megabytes per second.
     pub rate: Option<NonZeroU32>,
-    /// The format, if the key is set. Only format 2 is written.
-    pub format: Option<u64>,
     /// How to reach a bucket.
     pub s3: S3Settings,
 }

@@ -1,6 +1,6 @@
 //! Reports that nodes have different legacy tables, and keeps commands from restarting or removing nodes meanwhile.
 //!
-//! A forced boot can cause that, and so could a partition of 0.9. The changes on one side are discarded once all nodes
+//! A forced boot can cause that, and tables that 0.9 stored after a partition. The changes on one side are discarded once all nodes
 //! of that side have stopped. Only an operator may choose which side loses its changes.
 
 use std::collections::{BTreeMap, BTreeSet};

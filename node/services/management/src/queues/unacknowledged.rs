@@ -109,13 +109,8 @@ pub async fn longest(process: &dyn Process, vhost: Option<&str>) -> Result<Listi
         items.extend(holders.into_iter().map(|holder| QueueHolder::new(&queue.vhost, &queue.name, holder)));
     }
 
-    // Order by the time of delivery, since ages are rounded and come from different moments. A leader of 0.9 sends
-    // only ages. The items that have neither go last.
-    let now_ms = warren_env::time::wall_ms();
-    items.sort_by_key(|QueueHolder { holder, .. }| {
-        let by_age = holder.oldest_unacknowledged_age.map(|seconds| now_ms.saturating_sub(seconds * 1000));
-        holder.oldest_delivered_at.or(by_age).unwrap_or(u64::MAX)
-    });
+    // Order by the time of delivery, since ages are rounded and come from different moments. The items without one go last.
+    items.sort_by_key(|QueueHolder { holder, .. }| holder.oldest_delivered_at.unwrap_or(u64::MAX));
     let unlisted = items.split_off(items.len().min(MAX_CONSUMERS));
     rest += unlisted.iter().map(|item| item.holder.messages_unacknowledged).sum::<u64>();
     if rest > 0 {

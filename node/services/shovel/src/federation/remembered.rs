@@ -113,16 +113,14 @@ pub async fn remember(worker: &Worker, upstream: &Upstream, uri: &Uri, queue: &s
 
     let is_recorded = |stored: &&Stored<UpstreamQueue>| {
         let is_current = stored.link == link && !stored.is_former && stored.error.is_none();
-        is_current
-            && stored.outlasts_exchange == worker.is_upgraded()
-            && definition_of(worker, stored) == upstream.definition
+        is_current && stored.outlasts_exchange && definition_of(worker, stored) == upstream.definition
     };
     if current.filter(is_recorded).is_none() {
         let mut record = UpstreamQueue::default();
         record.id = current.map_or_else(warren_env::random::id, |stored| stored.id);
         record.vhost.clone_from(&worker.key.vhost);
         record.exchange.clone_from(&worker.key.name);
-        record.outlasts_exchange = worker.is_upgraded();
+        record.outlasts_exchange = true;
         record.link = link;
         record.queue = queue.to_owned();
         record.source.clone_from(&worker.key.source);

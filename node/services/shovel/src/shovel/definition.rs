@@ -15,7 +15,7 @@ use crate::rewrite::{SectionChanges, set_basic_property, set_property};
 use crate::unroutable::OnUnroutable;
 
 /// The key that says what becomes of a message without a route.
-pub const UNROUTABLE: &str = "dest-unroutable";
+const UNROUTABLE: &str = "dest-unroutable";
 
 const ALIASES: [(&str, &str); 5] = [
     ("delete-after", "src-delete-after"),

@@ -9,25 +9,21 @@ mod transform;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use warren_client::Uri;
 
-use crate::end::topology::{check_exchange, check_queue, delete_queue, durable_queue, ensure_queue, unbind};
+use crate::end::topology::{check_exchange, check_queue, delete_queue, durable_queue, ensure_queue};
 use crate::end::{self, End, Sink, Subscription};
 use crate::error::{Error, Result};
 use crate::former::{self, Owner};
 use crate::pump::{self, Pump};
 use crate::status::State;
-use crate::unroutable::OnUnroutable;
 use crate::worker::{Ended, Pumps, Worker};
 use definition::DeleteAfter;
-pub use definition::{Shovel, Side, Terminus, UNROUTABLE};
+pub use definition::{Shovel, Side, Terminus};
 use own_queue::Feed;
 use stream::Tracker;
 use transform::Transform;
-
-/// An exclusive queue that is unbound counts as empty once it has delivered nothing for this long.
-const IDLE: Duration = Duration::from_millis(500);
 
 /// Runs for as long as the source stays connected.
 #[warren_env::boxed]
@@ -85,16 +81,6 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, pumps
         std::future::pending::<Error>().await
     };
     let work = async {
-        if let Origin::Exclusive(feed) = &origin {
-            tokio::select! {
-                biased;
-                outcome = forward(worker, shovel, &from, pump, &subscription, Until::Finished) => return outcome,
-                () = own_queue::declare_after_upgrade(worker, shovel, &from, feed) => {}
-            }
-            // The durable queue is bound, so a message that is published meanwhile reaches at least one of the two.
-            pump.source.apply(vec![unbind(&feed.exchange, &feed.key, &queue)]).await?;
-            return forward(worker, shovel, &from, pump, &subscription, Until::Idle).await;
-        }
         if let Err(error) = forward(worker, shovel, &from, pump, &subscription, Until::Finished).await {
             // The shovel's own queue has no delivery limit to speak of.
             if matches!(origin, Origin::Named) && pump.holds_message_at_risk() && !shovel.reconnect_delay.is_zero() {
@@ -153,14 +139,12 @@ async fn forward_from_memory(
 #[derive(Clone, Copy, PartialEq)]
 enum Until {
     Finished,
-    /// Or until the source is empty.
-    Idle,
     /// Or until the pump holds no message.
     Empty,
 }
 
 /// A destination that fails is replaced while the source stays connected. Each reconnect there would count towards a
-/// delivery limit, and lose an exclusive queue.
+/// delivery limit.
 async fn forward(
     worker: &Worker,
     shovel: &Shovel,
@@ -169,31 +153,11 @@ async fn forward(
     subscription: &Subscription<'_>,
     until: Until,
 ) -> Result<Ended> {
-    let mut idle_since = Instant::now();
-    let mut was_empty = false;
     while !pump.is_finished() && (until != Until::Empty || pump.holds_messages()) {
         worker.follow(pump);
-        pump.on_unroutable = on_unroutable(worker, shovel);
         pump.free_window(subscription).await?;
-        if until == Until::Idle {
-            if pump.in_flight() > 0 || pump.problem().is_some() {
-                idle_since = Instant::now();
-                was_empty = false;
-            } else if idle_since.elapsed() >= IDLE {
-                // Stay idle once more after the count, which leaves out the deliveries that are on their way here.
-                if was_empty {
-                    return Ok(Ended::QueueChanged);
-                }
-                was_empty = pump.source.apply(vec![check_queue(subscription.queue)]).await?.message_count == 0;
-                idle_since = Instant::now();
-            }
-        }
 
-        let turned = match until {
-            Until::Finished | Until::Empty => pump.turn().await,
-            Until::Idle => timeout(IDLE, pump.turn()).await.unwrap_or(Ok(())),
-        };
-        let Err(error) = turned else { continue };
+        let Err(error) = pump.turn().await else { continue };
         if !pump.destination_failed() || shovel.reconnect_delay.is_zero() {
             return Err(error);
         }
@@ -216,13 +180,6 @@ async fn replace_destination(worker: &Worker, shovel: &Shovel, from: &Uri, pump:
     Ok(())
 }
 
-/// An owner cannot choose to drop messages until all nodes know the key, so the new default waits for the same flag.
-/// Over AMQP 1.0, earlier releases kept such messages too.
-fn on_unroutable(worker: &Worker, shovel: &Shovel) -> OnUnroutable {
-    let applies = worker.is_upgraded() || shovel.destination.protocol == end::Protocol::Amqp10;
-    if applies { shovel.on_unroutable } else { OnUnroutable::Drop }
-}
-
 pub fn consumer_tag(worker: &Worker, shovel: &Shovel) -> String {
     shovel.consumer_name.clone().unwrap_or_else(|| format!("shovel-{}", worker.key.name))
 }
@@ -243,7 +200,7 @@ fn new_pump(
     to: &Uri,
 ) -> Pump {
     let mut pump = Pump::new(worker, source, destination, shovel.ack_mode, transform(worker, shovel, from, to));
-    pump.on_unroutable = on_unroutable(worker, shovel);
+    pump.on_unroutable = shovel.on_unroutable;
     pump
 }
 
@@ -309,8 +266,6 @@ enum Origin {
     Named,
     /// Its [own](own_queue).
     Durable,
-    /// Its own, in a cluster that may have nodes before 0.10.
-    Exclusive(Feed),
 }
 
 /// What to subscribe to.
@@ -327,11 +282,7 @@ async fn source_queue(
         }
         Terminus::Exchange { name, key } => Feed { exchange: name.unwrap_or_default(), key: key.unwrap_or_default() },
     };
-    Ok(if worker.is_upgraded() {
-        (own_queue::declare(worker, shovel, source, uri, &feed).await?, Origin::Durable)
-    } else {
-        (own_queue::declare_exclusive(source, shovel, &feed).await?, Origin::Exclusive(feed))
-    })
+    Ok((own_queue::declare(worker, shovel, source, uri, &feed).await?, Origin::Durable))
 }
 
 /// Both ends by the keys of a definition, without credentials.

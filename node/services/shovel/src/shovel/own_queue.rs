@@ -1,19 +1,15 @@
 //! The queue through which a shovel reads an exchange.
 //!
 //! The queue is durable, so it collects messages while the shovel restarts or moves. Its record in the metadata lets the
-//! cluster [retire](crate::former) it once the shovel is removed or has another source. Nodes before 0.10 know neither,
-//! so until the release's flag is enabled a shovel has an exclusive queue.
+//! cluster [retire](crate::former) it once the shovel is removed or has another source.
 
-use std::time::Duration;
-
-use tokio::time::{sleep, timeout};
 use warren_client::Uri;
 use warren_metastore::records::{Stored, UpstreamQueue};
-use warren_proto::amqp091::{FieldTable, QueueDeclare};
+use warren_proto::amqp091::FieldTable;
 
 use super::Shovel;
 use crate::end::topology::{bind, check_queue, durable_queue, exists};
-use crate::end::{self, End, Protocol};
+use crate::end::{End, Protocol};
 use crate::error::{Error, Result};
 use crate::federation::{INTERNAL_PURPOSE, remembered};
 use crate::job::{Key, hash};
@@ -23,22 +19,11 @@ use crate::worker::Worker;
 const MAX_NAME: usize = 200;
 const QUEUE_TYPE: &str = "x-queue-type";
 const DELIVERY_LIMIT: &str = "x-delivery-limit";
-/// Interval between checks for the release's flag, while the shovel has an exclusive queue.
-const FLAG_POLL: Duration = Duration::from_secs(1);
 
 /// An exchange at the source, and the key with which the shovel's queue is bound to it.
 pub struct Feed {
     pub exchange: String,
     pub key: String,
-}
-
-/// Declares and binds an exclusive queue, and returns its name.
-pub async fn declare_exclusive(source: &mut dyn End, shovel: &Shovel, feed: &Feed) -> Result<String> {
-    let declare =
-        QueueDeclare { exclusive: true, arguments: shovel.source.queue_arguments.clone(), ..Default::default() };
-    let queue = source.apply(vec![declare.into()]).await?.queue.to_string();
-    source.apply(vec![bind(&feed.exchange, &feed.key, &queue)]).await?;
-    Ok(queue)
 }
 
 /// Records, declares and binds the durable queue, and returns its name.
@@ -65,32 +50,6 @@ pub async fn declare(worker: &Worker, shovel: &Shovel, source: &mut dyn End, uri
     }
     source.apply(vec![bind(&feed.exchange, &feed.key, &queue)]).await?;
     Ok(queue)
-}
-
-/// Waits for the release's flag, and then declares the durable queue beside the exclusive one. Uses a connection of its
-/// own, so that a failure does not cost the exclusive queue. The status has a warning for as long as that fails.
-#[warren_env::boxed]
-pub async fn declare_after_upgrade(worker: &Worker, shovel: &Shovel, uri: &Uri, feed: &Feed) {
-    while !worker.is_upgraded() {
-        sleep(FLAG_POLL).await;
-    }
-    let attempt = async || {
-        let (mut end, _) = end::connect(worker, shovel.source.protocol, std::slice::from_ref(uri)).await?;
-        let declared = declare(worker, shovel, &mut *end, uri, feed).await;
-        let _ = timeout(worker.close_timeout(), end.close()).await;
-        declared
-    };
-    let warning = worker.report.warning();
-    while let Err(error) = attempt().await {
-        let text = format!(
-            "its source queue is still exclusive, and loses its messages with the connection; the source's user needs \
-             configure, write and read permissions for '^shovel: ' to declare a durable one: {error}"
-        );
-        if warning.set(text) {
-            tracing::warn!(worker = %worker.key, error = error.to_string(), "failed to declare a durable source queue");
-        }
-        sleep(shovel.reconnect_delay.max(FLAG_POLL)).await;
-    }
 }
 
 /// The arguments of a quorum queue, and those of a classic one for a broker that refuses the former. A type that the

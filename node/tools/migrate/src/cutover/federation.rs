@@ -21,15 +21,6 @@ const ALL_QUEUES: &str = "all-queues";
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const CHANGE_POLL: Duration = Duration::from_millis(200);
 
-/// Fails unless the target's links can return messages.
-pub fn require_two_way(target: &Api) -> Result<()> {
-    let flags = target.list("feature-flags")?;
-    if flags.iter().any(|flag| flag["name"] == "warren_0.7.0" && flag["state"] == "enabled") {
-        return Ok(());
-    }
-    Err(Error::usage("--two-way", "needs the feature flag warren_0.7.0 in the target"))
-}
-
 /// Whether an object of the source is an exchange through which a link returns messages, or its binding.
 pub fn is_of_way_back(key: &Key) -> bool {
     let field = match key.kind {

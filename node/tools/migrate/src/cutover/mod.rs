@@ -130,9 +130,6 @@ impl CutoverOptions {
         if state.done == 0 && self.undo.is_none() {
             require_vhosts(&source.api, &choices)?;
         }
-        if self.two_way {
-            federation::require_two_way(&target.api)?;
-        }
         if !self.status {
             state.choices = Some(choices.clone());
         }

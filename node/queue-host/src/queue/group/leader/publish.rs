@@ -6,9 +6,7 @@ use warren_metastore::records::{Hold, QueueKind};
 use warren_proto::batch::BatchBuilder;
 use warren_proto::message::directives::Directives;
 use warren_queues::outbox::Stamp;
-use warren_queues::quorum::{
-    Attributes, EncodeError, Encoder, Enqueue, Handling, MV9, Operation, Schedule, Scheduled, Via,
-};
+use warren_queues::quorum::{Attributes, EncodeError, Encoder, Enqueue, Handling, Operation, Schedule, Scheduled, Via};
 use warren_queues::{Origin, Put, StoredMessage};
 use warren_raft::defect::Defect;
 use warren_raft::machine::GroupCx;
@@ -33,7 +31,6 @@ impl Leader {
         let encoder = Encoder::for_group(out.effective());
         let QueuedMessage { head, body, attributes } = message;
         if is_put(head)
-            && out.effective() >= MV9
             && let Some(operation) = self.deferred(replica, origin, message, cx)
         {
             return encoder.encode_operation(&operation, out);

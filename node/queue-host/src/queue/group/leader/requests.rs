@@ -164,11 +164,8 @@ impl Leader {
                     QueueRequest::Credit { key, .. } => Awaits::Credit(ConsumerKey(key.0)),
                     _ => Awaits::Reply,
                 };
-                // Before machine version 9, a message with a deferral token is only delayed.
                 let token = match &request {
-                    QueueRequest::Modify { modification, .. } if out.effective() >= MV9 => {
-                        modification.deferral_token()
-                    }
+                    QueueRequest::Modify { modification, .. } => modification.deferral_token(),
                     _ => None,
                 };
                 let token = token.filter(|_| !Defect::IgnoreHandling.is_injected());

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use warren_cluster::feature_flags::Release;
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::table::FieldTable;
@@ -47,7 +46,6 @@ impl Consuming {
         }
         self.input_held = total;
 
-        let may_ask_queues = driver.router.feature_flags().has(Release::V0_10);
         for (_, consumer) in self.consumers.iter_mut().filter(|(_, c)| c.unsettled > 0 && c.feed.is_none()) {
             if let Some(timer) = consumer.credit.as_mut().and_then(|credit| credit.stall_timer.as_mut()) {
                 timer.postpone(held, now);
@@ -58,7 +56,7 @@ impl Consuming {
                 continue;
             }
 
-            let Some(stream) = driver.streams.get(&consumer.group).filter(|_| may_ask_queues) else { continue };
+            let Some(stream) = driver.streams.get(&consumer.group) else { continue };
             let timeout = own_timeout(consumer).unwrap_or_else(|| queue_timeout(&driver.router, stream.target()));
             let owed = held - consumer.advance;
             consumer.advance = (timeout / ADVANCE_DIVISOR).min(MAX_ADVANCE);
