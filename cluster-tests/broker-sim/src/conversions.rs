@@ -1,4 +1,4 @@
-//! Classic queues that are getting their replicas, as all do after an upgrade, and the losses that strike them then.
+//! Classic queues that are getting their replicas, as all do after the migration from the legacy store, and the losses that strike them then.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -25,12 +25,12 @@ const REDUNDANT: usize = 3;
 const CONVERSION_STEPS: u64 = 60;
 
 impl Plan {
-    /// Lets half of the plans that convert queues lose a disk or a node at that moment.
+    /// Lets three in four of the plans that convert queues lose a disk or a node at that moment.
     pub fn with_loss_in_conversion(mut self, seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed.rotate_left(40));
-        let upgrades = self.upgrade.is_some() && self.partition_handling.is_none() && self.replicates_classic();
+        let upgrades = self.starts_on_legacy_store() && self.partition_handling.is_none() && self.replicates_classic();
         let has_conversion = self.workloads[0] == Workload::Conversion && !self.pauses_only && !self.is_grey();
-        if seed < FIRST_SEED || !(upgrades || has_conversion) || rng.bool() {
+        if seed < FIRST_SEED || !(upgrades || has_conversion) || rng.u8(..4) == 0 {
             return self;
         }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
-use warren_broker::feature_flags::catalogue::WARREN_0_10;
+use warren_broker::feature_flags::catalogue::KHEPRI_DB;
 use warren_broker::policy::Kind;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicGet, ConfirmSelect, Method};
@@ -47,7 +47,7 @@ async fn expect_all(node: usize) -> Attempt {
     Ok(())
 }
 
-/// The cluster starts without `warren_0.10.0`.
+/// The cluster starts on the legacy store.
 pub async fn after_upgrade(world: &World) -> Attempt {
     fill().await?;
     let state = || {
@@ -60,7 +60,7 @@ pub async fn after_upgrade(world: &World) -> Attempt {
     // A node other than the queue's is short of memory, and then of disk space.
     world.order.set(Some(Order { fault: Fault::MemoryAlarm, node: 2, lasts_ms: 20_000 }));
     sleep(Duration::from_secs(1)).await;
-    world.operate(1, |broker| async move { broker.feature_flags().enable(WARREN_0_10, true).await }).await?;
+    world.operate(1, |broker| async move { broker.feature_flags().enable(KHEPRI_DB, true).await }).await?;
     sleep(SCANS).await;
     assert_eq!(state(), Some((Some(3), 0)), "the queue waits for memory");
     world.order.set(Some(Order { fault: Fault::DiskAlarm, node: 1, lasts_ms: 25_000 }));

@@ -167,7 +167,12 @@ impl Plan {
         plan
     }
 
-    /// Whether durable classic queues get replicas, at once or after the upgrade.
+    /// Classic queues have one copy there, and get their replicas after the migration.
+    pub fn starts_on_legacy_store(&self) -> bool {
+        self.upgrade == Some(Upgrade::Khepri)
+    }
+
+    /// Whether durable classic queues get replicas, at once or after the migration.
     pub fn replicates_classic(&self) -> bool {
         self.classic_replicas != Some(1)
     }
@@ -175,7 +180,7 @@ impl Plan {
     /// The copies that a durable classic queue without a policy has from its declaration on.
     pub fn classic_copies(&self) -> usize {
         let replicas = self.classic_replicas.unwrap_or(QueueSettings::default().classic_replicas);
-        if self.upgrade.is_some() || self.nodes < 3 { 1 } else { replicas.min(self.nodes) }
+        if self.starts_on_legacy_store() || self.nodes < 3 { 1 } else { replicas.min(self.nodes) }
     }
 
     /// Whether a node's data may be gone at the end, so that no unreplicated queue can be relied on.

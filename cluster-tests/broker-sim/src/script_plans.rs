@@ -1,7 +1,6 @@
 //! The cluster on which each fixed story runs. It has the shipped defaults, unless the story needs something else.
 
 use fastrand::Rng;
-use warren_broker::feature_flags::catalogue::WARREN_0_10;
 use warren_broker::legacy_store::PartitionHandling;
 
 use crate::controls::{self, Control};
@@ -31,9 +30,7 @@ impl Script {
             Script::CutOffMinority => plan.on_legacy_store(PartitionHandling::Ignore),
             Script::PausedMinority => plan.on_legacy_store(PartitionHandling::PauseMinority),
             Script::ZonesFail => Plan { zones: zones::LAYOUT, ..plan },
-            Script::DefaultReplicasAfterUpgrade | Script::ExclusiveShovelSource => {
-                Plan { upgrade: Some(Upgrade::Releases(&[WARREN_0_10])), ..plan }
-            }
+            Script::DefaultReplicasAfterUpgrade => Plan { upgrade: Some(Upgrade::Khepri), ..plan },
             Script::DeadLettersOnSmallDisks => Plan { disk_sizes: DiskSizes([64; HOSTS.len()]), ..plan },
             _ => plan,
         }

@@ -64,8 +64,6 @@ pub enum Script {
     ShovelAtDeliveryLimit,
     /// A shovel retries few of the messages that another broker's exchange rejects, and forwards the others
     PacedRetries,
-    /// A shovel that cannot replace its exclusive queue after the upgrade says so until it can
-    ExclusiveShovelSource,
     /// A link drains and deletes the queue of the cluster's former name, and keeps one that its successor shares
     RenamedCluster,
     /// A link drains and deletes its queue at a former address, unless that is another address of its upstream
@@ -108,7 +106,7 @@ pub enum Script {
     ChainOfRelays,
     /// A removal that was meant for a mirrored queue takes no member from the quorum queue that it has become
     LateRemovalOfMirror,
-    /// After the upgrade a classic queue waits until all nodes have room, gets its replicas, and outlasts its disk
+    /// After the migration from the legacy store, a classic queue waits until all nodes have room, gets its replicas, and outlasts its disk
     DefaultReplicasAfterUpgrade,
     /// A queue that is getting its replicas outlasts the disk of a new one
     ReplicaLostInConversion,
@@ -291,7 +289,6 @@ impl Script {
             Script::UndeclaredStream => crate::forwarding::shovels::undeclared_stream(&world).await,
             Script::ShovelAtDeliveryLimit => crate::forwarding::shovels::delivery_limit(&world).await,
             Script::PacedRetries => crate::forwarding::shovels::paced_retries(&world).await,
-            Script::ExclusiveShovelSource => crate::forwarding::shovels::exclusive_source(&world).await,
             Script::RenamedCluster => crate::forwarding::links::renamed_cluster(&world).await,
             Script::MovedUpstream => crate::forwarding::links::moved_upstream(&world).await,
             Script::RemovedLink => crate::forwarding::links::removed_link(&world).await,

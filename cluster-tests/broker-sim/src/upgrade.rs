@@ -6,7 +6,7 @@ use fastrand::Rng;
 use warren_broker::feature_flags::catalogue::{self, KHEPRI_DB};
 
 /// The flags of this release and of all earlier ones are required, so no cluster starts without them.
-const LAST_REQUIRED_RELEASE: &str = "0.9.0";
+const LAST_REQUIRED_RELEASE: &str = "0.10.0";
 
 /// The flags of the later releases, oldest first. They come from the broker's catalogue, so a new release takes part
 /// by itself.

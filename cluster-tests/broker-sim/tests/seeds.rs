@@ -73,7 +73,7 @@ fn known_fault_a_body_is_sent_once_for_each_replicated_queue() {
 }
 
 #[test]
-fn a_classic_queue_of_the_previous_release_gets_its_replicas_when_all_nodes_have_room() {
+fn a_classic_queue_of_the_legacy_store_gets_its_replicas_when_all_nodes_have_room() {
     passes("run 1 --script default-replicas-after-upgrade");
 }
 
@@ -310,11 +310,6 @@ fn a_shovel_does_not_use_up_the_delivery_limit_of_its_source() {
 #[test]
 fn a_shovel_paces_its_retries_at_an_exchange_of_another_broker() {
     passes("run 1 --script paced-retries");
-}
-
-#[test]
-fn a_shovel_reports_a_source_queue_that_stays_exclusive() {
-    passes("run 1 --script exclusive-shovel-source");
 }
 
 #[test]

@@ -5,7 +5,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use warren_broker::CloseReason;
-use warren_broker::feature_flags::catalogue::WARREN_0_10;
 use warren_broker::operations::Actor;
 use warren_metastore::records::{Parameter, UpstreamQueue};
 use warren_proto::amqp091::QueueDelete;
@@ -187,47 +186,6 @@ pub async fn paced_retries(world: &World) -> Attempt {
     publish("/", "amq.fanout", OPEN, 100..110).await?;
     expect("out", 100..110).await?;
     assert_eq!(take("full", 0..100).await?.len(), 100);
-    delete(world, "s").await
-}
-
-/// The cluster starts without `warren_0.10.0`, and the source's user may declare only server-named queues.
-pub async fn exclusive_source(world: &World) -> Attempt {
-    let mut limited = permission("mover", "/");
-    limited["configure"] = "^amq\\.gen".into();
-    let shovel = json!({
-        "src-uri": address("mover", 1, "/"), "src-exchange": "amq.fanout", "reconnect-delay": 1,
-        "dest-uri": "amqp://", "dest-queue": "out",
-    });
-    let definitions = json!({
-        "users": [{"name": "mover", "password": "guest", "tags": []}],
-        "permissions": [limited],
-        "queues": [quorum_queue("out")],
-        "parameters": [parameter("shovel", "s", shovel)],
-    });
-    define(world, definitions).await?;
-    // These are the shovels that the health check names.
-    let failures = || {
-        let services = world.nodes.iter().filter_map(|node| node.borrow().broker()?.0.parameters().extension());
-        Vec::from_iter(services.flat_map(|service| service.failed_shovels(Duration::ZERO)))
-    };
-    until("the shovel", async || Ok(status(world, "s").await?["state"] == "running")).await?;
-    assert_eq!(failures(), []);
-
-    world.operate(0, |broker| async move { broker.feature_flags().enable(WARREN_0_10, true).await }).await?;
-    sleep(5 * SETTLE).await;
-    publish("/", "amq.fanout", OPEN, 0..5).await?;
-    expect("out", 0..5).await?;
-    let warned = status(world, "s").await?;
-    let reason = warned["reason"].as_str().unwrap_or_default();
-    assert!(reason.contains("still exclusive") && reason.contains("'^shovel: '"), "{warned}");
-    assert_eq!(Vec::from_iter(failures().into_iter().map(|failure| failure.reason)), [reason]);
-
-    define(world, json!({"permissions": [permission("mover", "/")]})).await?;
-    sleep(5 * SETTLE).await;
-    assert!(status(world, "s").await?["reason"].is_null());
-    assert_eq!(failures(), []);
-    publish("/", "amq.fanout", OPEN, 5..10).await?;
-    expect("out", 5..10).await?;
     delete(world, "s").await
 }
 

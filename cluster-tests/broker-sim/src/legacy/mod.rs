@@ -44,7 +44,7 @@ impl Plan {
     /// Replaces the faults and workloads of every other seed that starts on the legacy store. Half of those
     /// seeds migrate during the faults.
     pub fn with_legacy_partitions(self, seed: u64) -> Self {
-        if seed < FIRST_SEED || !seed.is_multiple_of(2) || self.upgrade != Some(Upgrade::Khepri) {
+        if seed < FIRST_SEED || !seed.is_multiple_of(2) || !self.starts_on_legacy_store() {
             return self;
         }
 

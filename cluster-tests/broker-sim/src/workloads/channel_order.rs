@@ -129,8 +129,8 @@ impl Worker<'_> {
     fn was_given_up(&self, began: u64) -> bool {
         let health = self.world.health.borrow();
         let plan = &self.world.plan;
-        // An upgrade may have given it replicas.
-        let timeout_ms = plan.consumer_timeout_ms(self.is_replicated || plan.upgrade.is_some());
+        // The migration may have given it replicas.
+        let timeout_ms = plan.consumer_timeout_ms(self.is_replicated || plan.starts_on_legacy_store());
         let was_gone = |node| health.was_gone(node, timeout_ms, began, now());
         was_gone(self.node) || !self.is_replicated && was_gone(self.home)
     }
