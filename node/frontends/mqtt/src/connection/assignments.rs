@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use twox_hash::XxHash64;
 use warren_broker::metadata::in_line_of;
-use warren_broker::session::Checkpoint;
-use warren_broker::session::confirms::{Resolved, Token, UNREPORTED};
+use warren_broker::session::confirms::Resolved;
 use warren_broker::{Delivered, Settlement};
 use warren_metastore::machine::Write;
 use warren_metastore::records::MqttAssignment;
@@ -17,83 +16,19 @@ use warren_proto::egress::FrameSink;
 use warren_proto::message::{Message, MqttAttributes};
 use warren_proto::mqtt::{Ack, Publish, Qos, Reason, write};
 
+use super::Connection;
 use super::deliver::SendStatus;
-use super::{Connection, queued};
 use crate::flows::MAX_RESERVED;
 use crate::service::Mqtt;
 use crate::sessions::PER_COMMAND;
 use crate::subscriptions::SessionQueue;
-
-/// A connection's unfinished work. The prefetch of its consumers bounds each list.
-#[derive(Default)]
-pub struct Assignments {
-    /// Deliveries that wait for the next commit to assign them, or only to bring this node's metadata up to date.
-    requested: Vec<(Delivered, Option<MqttAssignment>)>,
-    /// Unsettled deliveries of assigned messages, by delivery tag.
-    held: Vec<(u64, MqttAssignment)>,
-    handovers: Vec<Handover>,
-    /// Those whose deliveries were settled since the last tick.
-    settled: Vec<MqttAssignment>,
-    /// Those of earlier ticks, with the checkpoint that their queues have yet to pass.
-    settling: Vec<(Checkpoint, Vec<MqttAssignment>)>,
-}
-
-struct Handover {
-    delivery_tag: u64,
-    /// The shared queue.
-    queue: Arc<str>,
-    message: Message,
-    stage: Stage,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    ToMember,
-    /// The member's queue is full or down. At the next tick the message goes to the back of the shared queue, since at
-    /// the front it would block the group.
-    Refused,
-    ToBack,
-    /// The shared queue is full too. At the next tick the message is requeued.
-    Stuck,
-}
-
-impl Assignments {
-    /// Notes that a delivery is being settled.
-    pub fn settle(&mut self, delivery_tag: u64, settlement: Settlement) {
-        let ended = self.held.extract_if(.., |(tag, _)| *tag == delivery_tag).map(|(_, assignment)| assignment);
-        self.settled.extend(ended.filter(|_| !matches!(settlement, Settlement::Requeue { .. })));
-    }
-
-    /// All that are settled once the session has closed.
-    pub fn into_settled(self) -> Vec<MqttAssignment> {
-        self.settling.into_iter().flat_map(|(_, settled)| settled).chain(self.settled).collect()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.requested.is_empty()
-            && self.held.is_empty()
-            && self.handovers.is_empty()
-            && self.settled.is_empty()
-            && self.settling.is_empty()
-    }
-}
 
 /// Recognises a QoS 2 message of the shared queue `queue`, by whichever way it reaches a session.
 pub(super) fn shared_fingerprint(queue: &str, attributes: MqttAttributes) -> u64 {
     XxHash64::oneshot(attributes.origin.wrapping_add(attributes.sequence), queue.as_bytes())
 }
 
-/// The token of a handover's publish. No publish of the client has one like it.
-fn token(delivery_tag: u64) -> Token {
-    UNREPORTED | delivery_tag
-}
-
 impl Connection {
-    /// Deliveries that wait for the next commit. They have their places in the window.
-    pub(super) fn requested(&self) -> usize {
-        self.assignments.as_ref().map_or(0, |assignments| assignments.requested.len())
-    }
-
     /// Decides on a QoS 2 message from the shared queue `queue`, or handed over from it, and returns whether to send
     /// it. `None` if it is this client's to treat like any other: it is too large, or unassigned and gets a lower QoS.
     pub(super) fn deliver_assigned(
@@ -128,7 +63,7 @@ impl Connection {
         };
 
         if !matches!(outcome.0, SendStatus::Blocked) {
-            self.assignments.get_or_insert_default().held.push((delivery.delivery_tag, assignment));
+            self.assignments.hold(delivery.delivery_tag, assignment);
         }
         Some(outcome)
     }
@@ -136,13 +71,13 @@ impl Connection {
     fn request(&mut self, delivery: &Delivered, wanted: Option<(MqttAssignment, u64)>) -> SendStatus {
         // Use at most a quarter of `MAX_RESERVED`. A lost connection suspends all its flows, and they must not push out
         // the suspended flows of the previous connection.
-        let crowded = self.flows.in_flight() + self.requested() >= MAX_RESERVED / 4;
-        if crowded || self.is_window_full() || self.requested() >= PER_COMMAND {
+        let crowded = self.flows.in_flight() + self.assignments.requested() >= MAX_RESERVED / 4;
+        if crowded || self.is_window_full() || self.assignments.requested() >= PER_COMMAND {
             return SendStatus::Blocked;
         }
         let (assignment, fingerprint) = wanted.unzip();
         let delivery = Delivered { redelivered: false, ..delivery.clone() };
-        self.assignments.get_or_insert_default().requested.push((delivery, assignment));
+        self.assignments.request(delivery, assignment);
         if let Some(abandoned) = fingerprint.and_then(|fingerprint| self.flows.reserve(fingerprint)) {
             write::ack(self.transport.output.buffer(), self.version, Ack::Pubrel, abandoned, Reason::SUCCESS);
         }
@@ -152,14 +87,14 @@ impl Connection {
     /// Returns the writes for the requested assignments, which must precede the write of the session's record. The
     /// deliveries that waited for them go back to the front of the backlog.
     pub(super) fn take_requests(&mut self) -> Vec<Write> {
-        let Some(own) = self.record.as_ref().filter(|_| self.requested() > 0) else { return Vec::new() };
+        let Some(own) = self.record.stored().filter(|_| self.assignments.requested() > 0) else { return Vec::new() };
         // Make the writes conditional on the session's record being unchanged and connected. While this node was
         // unreachable, other nodes may have released the session, delivered these messages and deleted their
         // assignments.
         let stored = self.mqtt.record_of(&own.vhost, &own.client_id).ok().flatten();
         let connected = stored.filter(|stored| stored.disconnected_ms.is_none());
         let mut writes = vec![own.require_unchanged(connected.map(|stored| stored.mod_revision).unwrap_or_default())];
-        for (delivery, assignment) in self.assignments.iter_mut().flat_map(|own| own.requested.drain(..).rev()) {
+        for (delivery, assignment) in self.assignments.take_requests() {
             self.backlog.push_front(delivery);
             writes.extend(assignment.map(|assignment| assignment.assign(&self.client_id)));
         }
@@ -183,17 +118,16 @@ impl Connection {
             publish.dup = resumed.dup;
             return (SendStatus::InFlight, true);
         }
+
+        // If the older delivery came from the shared queue too, that queue still has the message. So forget the older
+        // delivery without settling its assignment.
         if delivery.tag != SessionQueue::Qos1.consumer_tag()
             && let Some(older) = self.flows.held(fingerprint)
+            && !self.assignments.forget(older)
         {
-            let held = &mut self.assignments.get_or_insert_default().held;
-            let Some(at) = held.iter().position(|(tag, _)| *tag == older) else {
-                // Keep the copy that was handed over to the session's own queue, and drop this delivery. It may be a
-                // late delivery of the very message from which that copy was made.
-                return (self.drop_duplicate(), false);
-            };
-            // The shared queue still has the message, so its assignment is not settled.
-            held.swap_remove(at);
+            // Keep the copy that was handed over to the session's own queue, and drop this delivery. It may be a late
+            // delivery of the very message from which that copy was made.
+            return (self.drop_duplicate(), false);
         }
         (self.keep_newer_copy(fingerprint, delivery), false)
     }
@@ -205,63 +139,22 @@ impl Connection {
         else {
             return SendStatus::Done;
         };
-        let delivery_tag = delivery.delivery_tag;
-        let stage = Stage::ToMember;
-        self.session.publish_as(token(delivery_tag), &target, queued(&message.with_mqtt_share(queue)));
-        let handover = Handover { delivery_tag, queue: Arc::clone(queue), message, stage };
-        self.assignments.get_or_insert_default().handovers.push(handover);
+        self.assignments.hand_over(&mut self.session, delivery.delivery_tag, message, queue, &target);
         SendStatus::InFlight
     }
 
     /// Takes the outcomes of handovers out of `resolved`.
     pub(super) fn resolve_handovers(&mut self, resolved: &mut Resolved) {
-        let Some(assignments) = self.assignments.as_mut().filter(|own| !own.handovers.is_empty()) else { return };
-        let mut done = Vec::new();
-        assignments.handovers.retain_mut(|handover| {
-            let token = token(handover.delivery_tag);
-            if resolved.nacks.binary_search(&token).is_ok() {
-                handover.stage = if handover.stage == Stage::ToMember { Stage::Refused } else { Stage::Stuck };
-            }
-            let confirmed = resolved.acks.binary_search(&token).is_ok();
-            if confirmed && handover.stage == Stage::ToBack {
-                // The message was put at the back of the shared queue, so acknowledging the old delivery must not
-                // settle its assignment.
-                assignments.held.retain(|(tag, _)| *tag != handover.delivery_tag);
-            }
-            done.extend(confirmed.then_some(handover.delivery_tag));
-            !confirmed
-        });
-        done.into_iter().for_each(|tag| self.settle(tag, Settlement::Ack));
-        resolved.acks.retain(|token| *token < UNREPORTED);
-        resolved.nacks.retain(|token| *token < UNREPORTED);
-        resolved.failures.retain(|failure| failure.token < UNREPORTED);
+        for tag in self.assignments.resolve_handovers(resolved) {
+            self.settle(tag, Settlement::Ack);
+        }
     }
 
     /// Continues handovers that were refused, and marks assignments as settled once their queues have applied that.
     pub(super) fn tick_assignments(&mut self) {
-        let Some(mut assignments) = self.assignments.take() else { return };
-        let mut stuck = Vec::new();
-        assignments.handovers.retain_mut(|handover| {
-            let shared = self.session.consumed().find(|(tag, _)| **tag == *handover.queue);
-            match (handover.stage, shared.map(|(_, queue)| Arc::clone(queue))) {
-                (Stage::ToMember | Stage::ToBack, _) => {}
-                (Stage::Refused, Some(queue)) => {
-                    self.session.publish_as(token(handover.delivery_tag), &queue, queued(&handover.message));
-                    handover.stage = Stage::ToBack;
-                }
-                (Stage::Refused | Stage::Stuck, _) => {
-                    stuck.push(handover.delivery_tag);
-                    return false;
-                }
-            }
-            true
-        });
-        if !assignments.settled.is_empty() {
-            assignments.settling.push((self.session.checkpoint(), std::mem::take(&mut assignments.settled)));
-        }
-        let applied = assignments.settling.extract_if(.., |(checkpoint, _)| self.session.has_settled(checkpoint));
-        self.mqtt.mark_settled(&self.caller.vhost, applied.flat_map(|(_, settled)| settled).collect());
-        self.assignments = Some(assignments).filter(|assignments| !assignments.is_empty());
+        let stuck = self.assignments.retry_handovers(&mut self.session);
+        let applied = self.assignments.take_applied(&mut self.session);
+        self.mqtt.mark_settled(&self.caller.vhost, applied);
         stuck.into_iter().for_each(|tag| self.settle(tag, Settlement::Requeue { failed: false }));
     }
 }

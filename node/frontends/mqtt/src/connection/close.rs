@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use warren_broker::clock::now_ms;
 use warren_broker::mqtt::client_ids::ClientIdGuard;
 use warren_connection::{Transport, log_client};
 use warren_metastore::machine::Write;
@@ -54,7 +53,7 @@ impl Connection {
     }
 
     fn announce(&mut self, end: End) -> Reason {
-        let client = &self.registration.shared.connection().info;
+        let client = self.registration.client();
         let client_id = &*self.client_id;
         match &end {
             End::Disconnected => log_client!(info, client, client_id, "MQTT connection closed"),
@@ -86,7 +85,7 @@ impl Connection {
     async fn release_while<F: Future>(mut self: Box<Self>, meanwhile: impl FnOnce(Transport) -> F) -> F::Output {
         let mut writes = self.last_writes();
         writes.extend(self.delete_will());
-        let is_will_in_flight = self.is_will_in_flight;
+        let is_will_in_flight = self.will.is_in_flight();
         let lines = Arc::clone(&self.writes);
         let vhost = Arc::clone(&self.caller.vhost);
         let Connection { mqtt, session, transport, record, client_id, mut claim, registration, assignments, .. } =
@@ -102,13 +101,13 @@ impl Connection {
 
             // For a session without a record, skip the writes while there is no majority. The periodic sweeps delete
             // what it leaves behind.
-            let saves = record.is_some() || (!writes.is_empty() && mqtt.broker.metadata().has_majority());
+            let saves = record.is_stored() || (!writes.is_empty() && mqtt.broker.metadata().has_majority());
             let turn = if saves { take_turn(&mqtt, &lines, &mut claim).await } else { None };
             let writing = claim.writing();
             let mut saving = std::pin::pin!(async {
                 if saves {
                     match Box::pin(mqtt.write(&vhost, writes)).await {
-                        Ok(()) => record.iter().for_each(|record| mqtt.schedule(record)),
+                        Ok(()) => record.stored().into_iter().for_each(|record| mqtt.schedule(record)),
                         Err(fault) => {
                             tracing::warn!(
                                 client_id = &*client_id,
@@ -123,7 +122,7 @@ impl Connection {
                     Some(has_ended) => has_ended,
                     None => timeout(TEARDOWN_TIMEOUT, closed).await.is_ok(),
                 };
-                if let (true, Some(assignments)) = (has_ended, assignments) {
+                if has_ended {
                     mqtt.mark_settled(&vhost, assignments.into_settled());
                 }
             });
@@ -142,20 +141,20 @@ impl Connection {
     }
 
     fn last_writes(&mut self) -> Vec<Write> {
-        if let Some(deferred) = self.deferred.take() {
+        if let Some(deferred) = self.record.take_deferred() {
             return [self.fence()].into_iter().chain(deferred).collect();
         }
-        let queues = self.queues.iter().flatten();
-        let Some(stored) = &mut self.record else {
+        let queues = self.queues.iter();
+        let Some(stored) = self.record.stored() else {
             return queues.filter(|queue| !queue.durable).map(sessions::delete_queue).collect();
         };
-        if self.expiry == 0 {
+        if !self.record.is_persistent() {
             let record = stored.require_created(stored.create_revision).and(sessions::delete_record(stored));
             return queues.map(sessions::delete_queue).chain([record]).collect();
         }
-        stored.record.expiry = self.expiry;
-        stored.record.disconnected_ms = Some(now_ms());
-        self.save_record().into_iter().chain(sessions::change_expiry(&self.queues, self.expiry)).collect()
+        self.record.disconnect();
+        let saved = self.record.save(&mut self.flows);
+        saved.into_iter().chain(sessions::change_expiry(self.queues.both(), self.record.expiry())).collect()
     }
 }
 

@@ -15,47 +15,16 @@ use super::Connection;
 use crate::fault::{Fault, is_fenced};
 use crate::retained::{Update, Updates, WRITES_PER_COMMAND};
 
-/// Copies of staged publishes, one for each queue, at which the batch ends.
-const MAX_STAGED_COPIES: usize = 8192;
-/// The same for a client that is gone or replaced. Its successor waits for each commit, so there should be few.
-const MAX_FINAL_COPIES: usize = 1 << 20;
-
-/// What waits for the next commit: the work of one read of the socket, at most.
-#[derive(Default)]
-pub struct Staged {
-    retained: Updates,
-    publishes: Vec<(Route, QueuedMessage, PublishOptions)>,
-    /// The sum of their routes' queues.
-    copies: usize,
-    settlements: Vec<(u64, Settlement)>,
-    /// The session's record is to be saved even if it is unchanged, which fails if another connection has taken it.
-    pub needs_owner: bool,
-}
-
-impl Staged {
-    pub fn is_full(&self) -> bool {
-        self.copies >= MAX_STAGED_COPIES
-    }
-
-    pub fn is_overfull(&self) -> bool {
-        self.copies >= MAX_FINAL_COPIES
-    }
-
-    pub fn retain(&mut self, message: Message, token: Option<Token>) {
-        self.retained.entry(message.mqtt_key().to_owned()).or_default().push(Update { message, token });
-    }
-}
-
 impl Connection {
     #[inline]
     pub(super) fn needs_commit(&self) -> bool {
-        self.has_unsaved_flows() || !self.staged.retained.is_empty()
+        self.has_unsaved_flows() || self.staged.has_retained()
     }
 
     fn has_unsaved_flows(&self) -> bool {
-        (self.flows.unsaved && self.record.as_ref().is_some_and(|record| record.expiry > 0))
-            || self.requested() > 0
-            || self.staged.needs_owner
+        (self.flows.unsaved && self.record.keeps_flows())
+            || self.assignments.requested() > 0
+            || self.staged.needs_owner()
     }
 
     #[inline]
@@ -68,16 +37,15 @@ impl Connection {
         if !self.needs_commit() {
             return self.session.submit(route, message, options);
         }
-        self.staged.copies += route.queues.len();
-        self.staged.publishes.push((route.clone(), message, options));
+        self.staged.publish(route, message, options);
         Ok(())
     }
 
     pub(super) fn settle(&mut self, delivery_tag: u64, settlement: Settlement) {
         if self.needs_commit() {
-            self.staged.settlements.push((delivery_tag, settlement));
+            self.staged.settle(delivery_tag, settlement);
         } else {
-            self.assignments.iter_mut().for_each(|assignments| assignments.settle(delivery_tag, settlement));
+            self.assignments.settle(delivery_tag, settlement);
             let settled = self.session.settle(delivery_tag, false, settlement);
             debug_assert!(settled.is_ok());
         }
@@ -85,17 +53,17 @@ impl Connection {
 
     pub(super) async fn commit(&mut self) -> Result<(), Fault> {
         let unsaved = self.has_unsaved_flows();
-        let requested = self.requested();
-        let mut staged = std::mem::take(&mut self.staged);
+        let requested = self.assignments.requested();
+        let mut staged = self.staged.take();
         if unsaved {
-            let write = self.take_requests().into_iter().chain(self.save_record()).reduce(Write::and);
+            let write = self.take_requests().into_iter().chain(self.record.save(&mut self.flows)).reduce(Write::and);
             if let Some(write) = write
                 && let Err(error) = self.change_session(|_| write).await
             {
                 // Send nothing more and save nothing, so that the client and the queues see the same as if this node
                 // had crashed before the batch.
                 self.transport.mute();
-                self.record = None;
+                self.record.abandon();
                 return Err(error.into());
             }
         }
@@ -170,13 +138,5 @@ impl Connection {
         }
         let Ok(head) = Message::parse(message.head.clone()) else { return route };
         self.route_waiting(&head).await.unwrap_or(route)
-    }
-
-    /// Saves the session's record, unless another connection has taken it.
-    pub(super) fn save_record(&mut self) -> Option<Write> {
-        let stored = self.record.as_mut()?;
-        self.flows.unsaved = false;
-        stored.record.flows = self.flows.encode();
-        Some(stored.require_created(stored.create_revision).and(stored.put()))
     }
 }

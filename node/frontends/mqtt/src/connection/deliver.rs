@@ -8,7 +8,6 @@ use twox_hash::XxHash64;
 use warren_broker::clock::now_ms;
 use warren_broker::dead_letter::Treatment;
 use warren_broker::defect::Defect;
-use warren_broker::stats::Metric;
 use warren_broker::{Delivered, Settlement};
 use warren_proto::egress::FrameSink;
 use warren_proto::message::{Content, Message};
@@ -61,13 +60,13 @@ impl Connection {
     }
 
     pub(super) fn is_window_full(&self) -> bool {
-        self.flows.in_flight() + self.requested() >= usize::from(self.window)
+        self.flows.in_flight() + self.assignments.requested() >= usize::from(self.window)
     }
 
     /// Sends what waits, retained messages first, as far as the window and the output allow.
     pub(super) fn deliver(&mut self) {
         self.replay_retained();
-        if self.replay.is_some() {
+        if self.replay.is_pending() {
             return;
         }
         self.resend_expired();
@@ -99,6 +98,7 @@ impl Connection {
             return None;
         }
         let share = self
+            .record
             .shares()
             .iter()
             .find(|share| shared_fingerprint(&share.queue, message.mqtt_attributes()) == fingerprint);
@@ -125,26 +125,23 @@ impl Connection {
     fn deliver_mail(&mut self) {
         let mut count = 0;
         while self.has_room()
-            && let Some(batch) = self.mailbox.as_ref().and_then(|mailbox| mailbox.messages.pop())
+            && let Some(batch) = self.queues.mailbox().and_then(|mailbox| mailbox.pop())
         {
-            if let [Some(queue), _] = &self.queues {
+            if let Some(queue) = self.queues.get(SessionQueue::Qos0) {
                 self.session.trace_deliveries(queue, batch.iter());
             }
             for container in batch.iter() {
                 count += u64::from(self.send(Source::Own(SessionQueue::Qos0), container, batch.buffer(), None).is_ok());
             }
         }
-        if let (1.., Some(mailbox), [Some(queue), _]) = (count, &mut self.mailbox, &self.queues) {
-            mailbox.recorder.add_at(queue, Metric::DeliverNoAck, count);
-            mailbox.recorder.flush();
-        }
+        self.queues.count_mail(count);
     }
 
     /// False if it has to wait for the window.
     fn deliver_queued(&mut self, delivery: &Delivered) -> bool {
         let own = SessionQueue::BOTH.into_iter().find(|queue| delivery.tag == queue.consumer_tag()).map(Source::Own);
-        let source =
-            own.or_else(|| self.shares().iter().position(|share| delivery.tag == share.queue).map(Source::Shared));
+        let source = own
+            .or_else(|| self.record.shares().iter().position(|share| delivery.tag == share.queue).map(Source::Shared));
         let settlement =
             match source.map(|source| self.send(source, &delivery.container, &delivery.container, Some(delivery))) {
                 Some(Ok(SendStatus::Blocked) | Err(Unsendable::Undecided)) => return false,
@@ -219,11 +216,8 @@ impl Connection {
             {
                 self.flows.keep_copy(publish.packet_id, expires_at_ms, container);
             }
-            if let Some(replays) = &mut self.queued_replays
-                && source == Source::Own(SessionQueue::Qos1)
-                && !prepared.template.attributes.replayed
-            {
-                replays.sent_live(publish.topic, publish.payload);
+            if source == Source::Own(SessionQueue::Qos1) && !prepared.template.attributes.replayed {
+                self.replay.sent_live(publish.topic, publish.payload);
             }
             self.encoder.write(&publish, buffer, &mut self.transport.output);
         }
@@ -261,7 +255,7 @@ impl Connection {
         let broker = &self.mqtt.broker;
         prepared.expires_at_ms.filter(|_| {
             prepared.template.qos == Qos::Two
-                && self.record.as_ref().is_some_and(|record| record.expiry > 0)
+                && self.record.keeps_flows()
                 && broker.sessions().budget().check_room("a copy of a message").is_ok()
         })
     }
@@ -278,7 +272,7 @@ impl Connection {
             && !self.is_subscribed(&message, queue)
         {
             // A mailbox cannot wait for a server. It belongs to this connection, so it has no other user's messages.
-            let can_wait = queue == SessionQueue::Qos1 || self.mailbox.is_none();
+            let can_wait = queue == SessionQueue::Qos1 || self.queues.mailbox().is_none();
             self.admit_unsubscribed(message.routing_key(), can_wait)?;
         }
 
@@ -289,8 +283,10 @@ impl Connection {
             Template::new(&message, routes.then_some(&share).into_iter(), share.options.qos, self.version, settings)
         };
         let (template, share) = match (source, message.mqtt_share()) {
-            (Source::Shared(at), _) => (of_share(&self.shares()[at]), Some(self.shares()[at].queue.as_str())),
-            (Source::Own(_), Some(queue)) => match self.shares().iter().find(|share| share.queue == queue) {
+            (Source::Shared(at), _) => {
+                (of_share(&self.record.shares()[at]), Some(self.record.shares()[at].queue.as_str()))
+            }
+            (Source::Own(_), Some(queue)) => match self.record.shares().iter().find(|share| share.queue == queue) {
                 Some(share) => (of_share(share), Some(queue)),
                 None => (Template::new(&message, std::iter::empty(), Qos::Two, self.version, settings), Some(queue)),
             },
@@ -327,7 +323,7 @@ impl Connection {
         let attributes = prepared.template.attributes;
         let tag = Some(delivery.delivery_tag);
         let own = matches!(prepared.source, Source::Own(_));
-        let fingerprint = (own && self.record.is_some()).then(|| {
+        let fingerprint = (own && self.record.is_stored()).then(|| {
             let seed = XxHash64::oneshot(attributes.origin.wrapping_add(attributes.sequence), publish.topic.as_bytes());
             XxHash64::oneshot(seed, &publish.payload[..publish.payload.len().min(FINGERPRINTED_BYTES)])
         });
@@ -385,7 +381,7 @@ impl Connection {
 
     /// Only the session's owner knows what the client has had, so the acknowledgement waits for a commit.
     pub(super) fn drop_duplicate(&mut self) -> SendStatus {
-        self.staged.needs_owner = self.record.is_some() && !Defect::DropLastCopy.is_injected();
+        self.staged.set_needs_owner(self.record.is_stored() && !Defect::DropLastCopy.is_injected());
         SendStatus::Done
     }
 

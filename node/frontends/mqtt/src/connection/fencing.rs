@@ -66,7 +66,7 @@ impl Connection {
 
         let stored = self.mqtt.record_of(&record.vhost, &record.client_id)?;
         let taken = || Fault::new(Reason::SESSION_TAKEN_OVER, "another connection took the session");
-        self.record = Some(Box::new(stored.filter(|stored| owner(stored) == owner(&record)).ok_or_else(taken)?));
+        self.record.acquire(stored.filter(|stored| owner(stored) == owner(&record)).ok_or_else(taken)?);
         Ok(())
     }
 }

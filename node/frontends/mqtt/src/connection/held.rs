@@ -27,7 +27,7 @@ impl Connection {
 
     /// Whether there is room for more input behind the held packets, and for the replies to it.
     pub(super) fn may_read_ahead(&self) -> bool {
-        self.pacing.reads_ahead() && self.transport.may_read_ahead(READ_AHEAD) && !self.is_output_full()
+        self.input.reads_ahead() && self.transport.may_read_ahead(READ_AHEAD) && !self.is_output_full()
     }
 
     /// Starts to read ahead if publishes are held, and notices a client that has left while they wait for routes.
@@ -36,8 +36,8 @@ impl Connection {
             return Ok(());
         }
         // A long incomplete packet must stay charged to the intake as such, and has nothing behind it yet.
-        if self.pacing.is_waiting() || self.transport.may_read_ahead(READ_AHEAD) {
-            self.pacing.start_reading_ahead();
+        if self.input.is_waiting() || self.transport.may_read_ahead(READ_AHEAD) {
+            self.input.start_reading_ahead();
             self.handle_passing(self.transport.input.len())?;
         }
         if self.awaits_routes() {
@@ -50,7 +50,7 @@ impl Connection {
         let known = self.transport.input.len();
         let result = self.transport.try_read().map(drop);
         self.handle_passing(known)?;
-        self.pacing.defer(result).map_err(End::Lost)
+        self.input.defer(result).map_err(End::Lost)
     }
 
     /// Releases the shared subscriptions of a client that has left, after applying its last acknowledgements.
@@ -66,9 +66,8 @@ impl Connection {
 
     /// Handles the packets that need not wait. All but the first `known` bytes of the input have just been read.
     fn handle_passing(&mut self, known: usize) -> Result<(), End> {
-        let ahead = self.read_ahead.get_or_insert_default();
-        ahead.extend(self.transport.input.len() - known);
-        let mut passing = ahead.take_passing(&mut self.transport.input);
+        self.input.note_read_ahead(self.transport.input.len() - known);
+        let mut passing = self.input.take_passing(&mut self.transport.input);
         while let Some(frame) = Frame::split(&mut passing, self.mqtt.settings.max_packet_size)? {
             match self.mqtt.settings.packet_limits.read(&frame, self.version)? {
                 Packet::Ack { kind, packet_id, reason } => {
@@ -85,10 +84,7 @@ impl Connection {
     /// hold a publish for ever on a node that is always a little behind.
     #[inline]
     pub(super) fn arm_for_read_ahead(&mut self) {
-        let Some(ahead) = &mut self.read_ahead else { return };
-        ahead.rewind();
-        if !ahead.is_armed_for(&self.transport.input) {
-            self.read_ahead = None;
+        if self.input.begin_packet(&self.transport.input) {
             self.gate.arm();
         }
     }

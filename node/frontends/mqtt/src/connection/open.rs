@@ -1,10 +1,8 @@
 //! From the first byte to CONNACK (sections 3.1 and 3.2).
 
-use std::collections::VecDeque;
 use std::future::ready;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -23,8 +21,9 @@ use warren_proto::mqtt::{
 use warren_proto::table::{FieldTable, FieldValue};
 
 use super::publish::check_limits;
+use super::state::{Registration, SessionRecord, Timer};
 use super::waiting::LONG_WAIT;
-use super::{Connection, Registration, admission};
+use super::{Connection, admission};
 use crate::encoder::Encoder;
 use crate::fault::Fault;
 use crate::login::{Login, protocol};
@@ -287,54 +286,43 @@ impl Connection {
             publisher: Publisher::new(Arc::clone(broker), Arc::clone(&login.user), Arc::clone(&login.vhost)),
             caller: Context { user: login.user, vhost: login.vhost, connection: connection.id },
             gate: Gate::new(&registration),
-            read_ahead: None,
             registration: Registration::new(registration),
             claim,
-            is_greeted: false,
-            keep_alive,
-            pause: Duration::ZERO,
-            will: None,
-            is_will_in_flight: false,
-            expiry: session_expiry(connect, settings),
-            record: None,
-            deferred: None,
+            timer: Timer::new(keep_alive),
+            will: Default::default(),
+            record: SessionRecord::new(session_expiry(connect, settings)),
             subscriptions: Default::default(),
             queues: Default::default(),
             flows: Default::default(),
             staged: Default::default(),
             session,
             events,
-            has_published: false,
-            skips_publishes: false,
-            pacing: Default::default(),
-            aliases: Vec::new(),
+            input: Default::default(),
+            aliases: Default::default(),
             last_publish: None,
             acks: Default::default(),
             encoder: Encoder::new(connect.version, max_packet_size(connect), max_aliases),
             window,
-            mailbox: None,
-            backlog: VecDeque::new(),
-            oversized: Vec::new(),
-            assignments: None,
+            backlog: Default::default(),
+            assignments: Default::default(),
             detached: false,
             last_delivery: None,
-            topic_check: None,
-            replay: None,
-            queued_replays: None,
+            topic_check: Default::default(),
+            replay: Default::default(),
             mqtt,
         })
     }
 
     /// Sends CONNACK, from which on the will counts.
     fn greet(&mut self, session_present: bool, properties: Properties<'_>) {
-        let ConnectionInfo { peer, user, vhost, .. } = &self.registration.shared.connection().info;
+        let ConnectionInfo { peer, user, vhost, .. } = self.registration.client();
         tracing::info!(%peer, user, vhost, client_id = &*self.client_id, "MQTT connection opened");
         let out = self.transport.output.buffer();
         write::connack(out, self.version, session_present, Reason::SUCCESS, properties);
         self.flows
             .released()
             .for_each(|packet_id| write::ack(out, self.version, Ack::Pubrel, packet_id, Reason::SUCCESS));
-        self.is_greeted = true;
+        self.input.note_connack();
         self.transport.last_read = tokio::time::Instant::now();
         write_or_mute(&mut self.transport);
         self.transport.shrink();
@@ -343,15 +331,16 @@ impl Connection {
     /// `None` if the client cannot receive even those that it must know.
     fn connack_properties(&self, connect: &Connect<'_>) -> Option<Vec<u8>> {
         let roomy = self.encoder.max_packet_size >= MAX_CONNACK;
-        let changed = connect.properties.number(id::SESSION_EXPIRY).unwrap_or(0) != self.expiry;
+        let changed = connect.properties.number(id::SESSION_EXPIRY).unwrap_or(0) != self.record.expiry();
+        let keep_alive = self.timer.keep_alive();
         let settings = &self.mqtt.settings;
         let all = [
-            (roomy || changed, id::SESSION_EXPIRY, Value::Long(self.expiry)),
+            (roomy || changed, id::SESSION_EXPIRY, Value::Long(self.record.expiry())),
             (roomy, id::MAXIMUM_PACKET_SIZE, Value::Long(settings.max_packet_size as u32)),
             (roomy, id::TOPIC_ALIAS_MAXIMUM, Value::Short(settings.topic_alias_maximum)),
             (connect.client_id.is_empty(), id::ASSIGNED_CLIENT_ID, Value::Text(&self.client_id)),
             (settings.receive_maximum < u16::MAX, id::RECEIVE_MAXIMUM, Value::Short(settings.receive_maximum)),
-            (self.keep_alive != connect.keep_alive, id::SERVER_KEEP_ALIVE, Value::Short(self.keep_alive)),
+            (keep_alive != connect.keep_alive, id::SERVER_KEEP_ALIVE, Value::Short(keep_alive)),
             (settings.max_qos < Qos::Two, id::MAXIMUM_QOS, Value::Byte(settings.max_qos as u8)),
             (!settings.retain, id::RETAIN_AVAILABLE, Value::Byte(0)),
             (!settings.shared_subscriptions, id::SHARED_SUBSCRIPTION_AVAILABLE, Value::Byte(0)),

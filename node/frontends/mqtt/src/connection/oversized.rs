@@ -7,28 +7,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use warren_broker::queue_rpc::protocol::ConsumerStats;
 use warren_broker::{ConsumerStatus, Delivered, Settlement};
 use warren_metastore::projections::QueueTarget;
-use warren_proto::message::Message;
-use warren_proto::mqtt::{MAX_REMAINING_LENGTH, Qos};
+use warren_proto::mqtt::MAX_REMAINING_LENGTH;
 use warren_proto::table::{FieldTable, FieldValue};
 
+use super::state::Oversized;
 use super::{Connection, queued};
 
 const LIMIT_ARGUMENT: &str = "x-mqtt-maximum-packet-size";
 /// How long a connection waits for a queue to list its consumers. The next tick asks again.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// An unsettled delivery. The consumer's prefetch bounds their number.
-pub struct Oversized {
-    pub consumer_tag: Bytes,
-    delivery_tag: u64,
-    packet_size: usize,
-    /// A QoS 0 message is enqueued anew, since no member sends one that is marked as redelivered.
-    copy: Option<Message>,
-}
 
 fn limit_of(consumer: &ConsumerStats) -> usize {
     let arguments = FieldTable::decode_bare(&consumer.arguments).unwrap_or_default();
@@ -50,20 +40,13 @@ impl Connection {
 
     /// Keeps a delivery until the next tick.
     pub(super) fn hold_oversized(&mut self, delivery: &Delivered, packet_size: usize) {
-        let copy = Message::parse(delivery.container.clone())
-            .ok()
-            .filter(|message| !delivery.redelivered && message.mqtt_attributes().qos == Qos::Zero);
-        let consumer_tag = delivery.tag.clone();
-        let delivery_tag = delivery.delivery_tag;
-        self.oversized.push(Oversized { consumer_tag, delivery_tag, packet_size, copy });
-        self.pause = Duration::ZERO;
+        self.backlog.hold_oversized(delivery, packet_size);
+        self.timer.note_activity();
     }
 
     /// Returns the held messages that another member can take, and rejects the rest.
     pub(super) async fn settle_oversized(&mut self) {
-        let mut held = std::mem::take(&mut self.oversized);
-        while let Some(tag) = held.first().map(|first| first.consumer_tag.clone()) {
-            let batch: Vec<_> = held.extract_if(.., |other| other.consumer_tag == tag).collect();
+        while let Some((tag, batch)) = self.backlog.take_oversized() {
             let queue = self.session.consumed().find(|(other, _)| **other == tag).map(|(_, queue)| Arc::clone(queue));
             let Some(queue) = queue else {
                 // The client has unsubscribed.
@@ -73,10 +56,8 @@ impl Connection {
                 continue;
             };
             let Ok(stats) = self.mqtt.broker.queue_stats(&queue, LISTING_TIMEOUT).await else {
-                // Move this queue's messages to the back, so that the next attempt asks the other queues first.
-                held.extend(batch);
-                self.oversized = held;
-                self.pause = Duration::ZERO;
+                self.backlog.postpone_oversized(batch);
+                self.timer.note_activity();
                 return;
             };
             let limit = largest_limit(&stats.consumers);

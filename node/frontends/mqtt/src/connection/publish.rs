@@ -1,13 +1,10 @@
 //! Checks and routes a client's PUBLISH (section 3.3).
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use warren_broker::clock::now_ms;
 use warren_broker::{Attributes, PublishOptions, QueuedMessage, Route};
 use warren_connection::log_client;
 use warren_proto::message::{Message, MqttAttributes, MqttEnvelope};
-use warren_proto::mqtt::properties::id;
 use warren_proto::mqtt::{Properties, Publish, Qos, Reason, Version, Violation, topic};
 
 use super::{Connection, delayed};
@@ -64,8 +61,8 @@ impl Connection {
         buffer: &Bytes,
         earlier: Option<Undecided>,
     ) -> Result<Option<Undecided>, Fault> {
-        self.has_published = true;
-        let aliased = self.resolve_alias(publish)?;
+        self.input.note_publish();
+        let aliased = self.aliases.resolve(publish, self.mqtt.settings.topic_alias_maximum)?;
         let (seconds, topic) = delayed::split(aliased.as_deref().unwrap_or(publish.topic), publish.retain)?;
         let retain_only = self.retain_only(publish, topic);
         let publish = &Publish { topic: retain_only.unwrap_or(topic), ..*publish };
@@ -164,30 +161,16 @@ impl Connection {
             return Err(fault);
         }
 
-        let client = &self.registration.shared.connection().info;
+        let client = self.registration.client();
         log_client!(error, client, client_id = &*self.client_id, reason = fault.text, "MQTT request refused");
         Ok(fault.reason)
-    }
-
-    fn resolve_alias(&mut self, publish: &Publish<'_>) -> Result<Option<Arc<str>>, Violation> {
-        let Some(alias) = publish.properties.number(id::TOPIC_ALIAS).map(|alias| alias as usize) else {
-            return Ok(None);
-        };
-        let valid = (1..=usize::from(self.mqtt.settings.topic_alias_maximum)).contains(&alias);
-        Violation { reason: Reason::TOPIC_ALIAS_INVALID, text: "the topic alias is out of range" }.unless(valid)?;
-        self.aliases.resize(self.aliases.len().max(alias), None);
-        let known = &mut self.aliases[alias - 1];
-        if !publish.topic.is_empty() {
-            *known = Some(publish.topic.into());
-        }
-        known.clone().map(Some).ok_or(Violation::protocol("unknown topic alias"))
     }
 
     /// `None` for a resend that must not be routed.
     fn begin_flow(&mut self, publish: &Publish<'_>) -> Result<Option<MqttAttributes>, Violation> {
         // Keep unconfirmed QoS 2 publishes within the window in which subscribers recognise a resend. Input normally
         // pauses before that limit, but not for the last packets of a client that is gone or replaced.
-        if self.expiry > 0 {
+        if self.record.is_persistent() {
             self.flows.limit_origin(self.acks.qos2());
         }
 
@@ -207,7 +190,7 @@ impl Connection {
                 Arrival::Ignore => return Ok(None),
             },
         };
-        let unfinished = self.flows.unreleased() + self.acks.qos1 + usize::from(publish.qos == Qos::One);
+        let unfinished = self.flows.unreleased() + self.acks.qos1() + usize::from(publish.qos == Qos::One);
         let allowed = self.version != Version::V5 || unfinished <= usize::from(self.mqtt.settings.receive_maximum);
         Violation { reason: Reason::RECEIVE_MAXIMUM_EXCEEDED, text: "too many unfinished publishes" }
             .unless(allowed)?;
@@ -285,7 +268,7 @@ impl Connection {
             return Err(Fault::new(Reason::NOT_AUTHORIZED, "topics below $SYS/ are reserved"));
         }
         let mut route = self.publisher.route(message.exchange(), &[key], Some(message))?;
-        for (which, own) in SessionQueue::BOTH.into_iter().zip(&self.queues) {
+        for (which, own) in SessionQueue::BOTH.into_iter().zip(self.queues.both()) {
             let Some(own) = own.as_ref().filter(|_| self.version == Version::V5) else { continue };
             let keys = Keys::of(message);
             let matching =

@@ -8,10 +8,9 @@ use warren_broker::error::no_queue;
 use warren_broker::mqtt::mailbox::Mailbox;
 use warren_broker::operations::QueueSpec;
 use warren_broker::stats::Recorder;
-use warren_broker::{Broker, BrokerError, ConsumerSpec};
+use warren_broker::{BrokerError, ConsumerSpec};
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Queue, QueueKind};
-use warren_proto::ids::GroupId;
 use warren_proto::mqtt::Reason;
 use warren_proto::table::FieldTable;
 use warren_queues::quorum::EXACT_MARKS_ARGUMENT;
@@ -38,20 +37,6 @@ pub fn queue_deleted() -> Fault {
     Fault::new(Reason::ADMINISTRATIVE_ACTION, "the queue of a subscription was deleted")
 }
 
-/// The mailbox of a connection's QoS 0 queue.
-pub struct OpenMailbox {
-    pub messages: Arc<Mailbox>,
-    pub recorder: Recorder,
-    broker: Arc<Broker>,
-    group: GroupId,
-}
-
-impl Drop for OpenMailbox {
-    fn drop(&mut self) {
-        self.broker.queue_transport().mailboxes().close(self.group);
-    }
-}
-
 impl Connection {
     pub(super) fn check_queue<'a>(
         &'a self,
@@ -69,18 +54,16 @@ impl Connection {
 
     /// Checks that the client may have one of its own queues, and returns the record to write.
     pub(super) async fn plan_session_queue(&mut self, which: SessionQueue) -> Result<Queue, Fault> {
-        let kind = match (which, self.expiry) {
+        let kind = match (which, self.record.expiry()) {
             (SessionQueue::Qos0, 0) => QueueKind::MqttQos0,
             (SessionQueue::Qos1, 0) => QueueKind::Classic,
             (SessionQueue::Qos0 | SessionQueue::Qos1, 1..) => self.mqtt.settings.durable_queue_type,
         };
-        let queue = self.plan_queue(which.name(&self.client_id), kind, Lifetime::Session(self.expiry)).await?;
+        let queue = self.plan_queue(which.name(&self.client_id), kind, Lifetime::Session(self.record.expiry())).await?;
         if kind == QueueKind::MqttQos0 {
-            let broker = Arc::clone(&self.mqtt.broker);
-            let messages =
-                broker.queue_transport().mailboxes().open(queue.group, self.mqtt.settings.mailbox_soft_limit);
+            let broker = &self.mqtt.broker;
             let recorder = Recorder::new(broker.stats(), protocol(self.version), &self.caller.vhost, None);
-            self.mailbox = Some(Box::new(OpenMailbox { messages, recorder, broker, group: queue.group }));
+            self.queues.open_mailbox(broker, queue.group, self.mqtt.settings.mailbox_soft_limit, recorder);
         }
         Ok(queue)
     }
@@ -134,7 +117,7 @@ impl Connection {
         let queue = broker.metadata().queue_target(vhost, name).ok_or_else(|| no_queue(vhost, name))?;
         broker.replicas().start_here(&queue.record()).await;
         if let Some(which) = self.session_queue(name) {
-            self.queues[which as usize] = Some(Arc::clone(&queue));
+            self.queues.insert(which, Arc::clone(&queue));
         }
         if queue.kind == QueueKind::MqttQos0 { Ok(()) } else { self.consume(&queue).await }
     }
@@ -180,6 +163,6 @@ impl Connection {
 
     /// Every queue that the client gets messages from, some of them twice.
     pub(super) fn consumed(&self) -> impl Iterator<Item = &Arc<QueueTarget>> {
-        self.session.consumed().map(|(_, queue)| queue).chain(self.queues.iter().flatten())
+        self.session.consumed().map(|(_, queue)| queue).chain(self.queues.iter())
     }
 }

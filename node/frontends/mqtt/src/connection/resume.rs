@@ -62,7 +62,7 @@ impl Connection {
         }
         // Queues without a session record count as a session too: they were imported.
         let survived = previous.is_some() || queues.iter().any(Option::is_some);
-        if !survived && self.expiry == 0 {
+        if !survived && !self.record.is_persistent() {
             // Record the takeover now if a node has missed it and this client has a will. The client's earlier
             // connection on that node may have a will too, which must not be published after this CONNECT.
             let fences = connect.will.is_some() && !self.claim.missed_by.is_empty();
@@ -70,18 +70,17 @@ impl Connection {
             if (fences || !all.is_empty()) && mqtt.with_majority(self.write(all)).await.transpose()?.is_none() {
                 // Without a majority, defer the writes. Require the same session instead of an unchanged record,
                 // because a sweep may change the record before they are retried.
-                self.deferred =
-                    Some(same_session.iter().chain(&writes[same_session.iter().len()..]).cloned().collect());
+                self.record.defer(same_session.iter().chain(&writes[same_session.iter().len()..]).cloned().collect());
             } else {
-                self.will_stored();
+                self.will.note_stored();
             }
             return Ok(false);
         }
         if let Some(previous) = &previous
-            && self.expiry < previous.expiry
+            && self.record.expiry() < previous.expiry
             && !self.may_end(&previous.shares).await
         {
-            self.expiry = previous.expiry;
+            self.record.set_expiry(previous.expiry);
         }
 
         let mut record = MqttSession { queues: queues.iter().flatten().count() as u32, ..self.new_record() };
@@ -105,11 +104,11 @@ impl Connection {
                 }
             }
         }
-        writes.extend(sessions::change_expiry(&queues, self.expiry));
+        writes.extend(sessions::change_expiry(&queues, self.record.expiry()));
         writes.extend(self.store_will());
         self.acquire(writes, record).await?;
-        self.will_stored();
-        self.queues = queues;
+        self.will.note_stored();
+        self.queues.resume(queues);
         self.load_subscriptions()?;
         for queue in &consumed {
             self.consume(queue).await?;
@@ -136,7 +135,7 @@ impl Connection {
     /// Makes the writes that a clean start deferred for lack of a majority. They must precede any other change of the
     /// session.
     pub(super) async fn write_deferred(&mut self) -> Result<(), Fault> {
-        let Some(writes) = self.deferred.clone() else { return Ok(()) };
+        let Some(writes) = self.record.deferred().map(<[Write]>::to_vec) else { return Ok(()) };
         match self.write(writes).await {
             // Nothing is left to do: the old session has ended meanwhile, or another session has taken its place.
             Err(fault) if fault.reason == Reason::SESSION_TAKEN_OVER && !self.is_replaced() => {}
@@ -144,9 +143,9 @@ impl Connection {
         }
         if let Some(write) = self.store_will() {
             self.write(vec![write]).await?;
-            self.will_stored();
+            self.will.note_stored();
         }
-        self.deferred = None;
+        self.record.take_deferred();
         Ok(())
     }
 
@@ -168,7 +167,7 @@ impl Connection {
             // Retry once: the write may have conflicted with a timer that applied the same deadlines.
             mqtt.apply_deadlines(vhost, client_id, clean_start, None).await
         };
-        if !clean_start || self.expiry > 0 {
+        if !clean_start || self.record.is_persistent() {
             metadata.fence(mqtt.broker.config().metadata.limits.timeout).await?;
             apply_deadlines.await?;
         } else {
@@ -202,7 +201,7 @@ impl Connection {
         MqttSession {
             vhost: self.caller.vhost.to_string(),
             client_id: self.client_id.to_string(),
-            expiry: self.expiry,
+            expiry: self.record.expiry(),
             node: owner.node.0,
             incarnation: owner.incarnation,
             consumer: owner.id,
@@ -217,7 +216,7 @@ impl Connection {
     fn load_subscriptions(&mut self) -> Result<(), Invalid> {
         let tree = self.mqtt.broker.metadata().tree();
         let exchange = &self.mqtt.settings.exchange;
-        let has_exact_filters = self.record.as_ref().is_some_and(|record| record.has_exact_filters);
+        let has_exact_filters = self.record.stored().is_some_and(|record| record.has_exact_filters);
         for queue in SessionQueue::BOTH {
             for binding in Binding::list_between(
                 &tree,

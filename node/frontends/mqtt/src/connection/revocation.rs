@@ -18,20 +18,13 @@ use crate::fault::Fault;
 use crate::filter::Keys;
 use crate::subscriptions::{SessionQueue, Subscription};
 
-/// A question to the HTTP or LDAP backend, for which the first delivery of the backlog waits.
-pub struct TopicCheck {
-    key: Box<[u8]>,
-    /// `None` until the server has answered.
-    is_allowed: Option<bool>,
-}
-
 impl Connection {
     /// Whether [`end_forbidden_subscriptions`](Self::end_forbidden_subscriptions) has to run after a reported change.
     pub(super) fn may_have_forbidden_subscriptions(&self) -> bool {
         let user = &self.caller.user;
         let is_review = self.publisher.has_backend() && user.revision() > 0;
         if !is_review {
-            return !self.subscriptions.is_empty() || !self.shares().is_empty();
+            return !self.subscriptions.is_empty() || !self.record.shares().is_empty();
         }
 
         // The periodic review asks the backend in the background, so that its outage neither holds nor closes the
@@ -40,7 +33,7 @@ impl Connection {
         let access = self.mqtt.broker.access();
         let own = self.subscriptions.iter().map(|(subscription, _)| subscription.binding_key());
         let shared =
-            self.shares().iter().map(|share| Subscription::of_share(share, settings.translation).binding_key());
+            self.record.shares().iter().map(|share| Subscription::of_share(share, settings.translation).binding_key());
         own.chain(shared).any(|key| {
             access.recheck_subscription(user, &self.caller.vhost, &settings.exchange, key.as_bytes()).is_err()
         })
@@ -57,7 +50,7 @@ impl Connection {
             }
         }
         let mut forbidden_shares = Vec::new();
-        for share in self.shares().to_vec() {
+        for share in self.record.shares().to_vec() {
             if self.is_forbidden(&Subscription::of_share(&share, self.mqtt.settings.translation)).await? {
                 forbidden_shares.push(share.queue);
             }
@@ -95,7 +88,7 @@ impl Connection {
     /// Logs the refusal, because MQTT has no packet that tells a client of a subscription's end.
     async fn is_forbidden(&mut self, subscription: &Subscription) -> Result<bool, Fault> {
         let Err(refusal) = self.ask_backend(subscription.binding_key().as_bytes()).await? else { return Ok(false) };
-        let client = &self.registration.shared.connection().info;
+        let client = self.registration.client();
         log_client!(
             warn,
             client,
@@ -117,7 +110,7 @@ impl Connection {
     pub(super) fn is_subscribed(&self, message: &Message, queue: SessionQueue) -> bool {
         let keys = Keys::of(message);
         let is_routed = |keys: Keys<'_>| self.subscriptions.routing(keys, queue).next().is_some();
-        let is_shared = |queue: &str| self.shares().iter().any(|share| share.queue == queue);
+        let is_shared = |queue: &str| self.record.has_share(queue);
         // A subscription that has moved to the other queue with a new QoS still covers its earlier messages.
         let is_covered = || self.subscriptions.iter().any(|(other, _)| other.filter.routes(keys));
 
@@ -129,7 +122,7 @@ impl Connection {
 
     /// Whether the user may read a topic; `None` if a server has yet to say.
     pub(super) fn may_read_topic(&self, key: &[u8]) -> Option<bool> {
-        let answered = self.topic_check.as_ref().filter(|check| *check.key == *key).and_then(|check| check.is_allowed);
+        let answered = self.topic_check.answer_for(key);
         let caller = &self.caller;
         let exchange = &self.mqtt.settings.exchange;
         answered.or_else(|| self.mqtt.broker.access().may_subscribe(&caller.user, &caller.vhost, exchange, key))
@@ -139,7 +132,7 @@ impl Connection {
     pub(super) fn admit_unsubscribed(&mut self, key: &[u8], can_wait: bool) -> Result<(), Unsendable> {
         match self.may_read_topic(key) {
             None if can_wait => {
-                self.topic_check = Some(Box::new(TopicCheck { key: key.into(), is_allowed: None }));
+                self.topic_check.ask(key);
                 Err(Unsendable::Undecided)
             }
             None | Some(true) => Ok(()),
@@ -159,15 +152,11 @@ impl Connection {
         }
     }
 
-    /// Whether deliveries go on after [`check_topic`](Self::check_topic).
-    pub(super) fn needs_topic_check(&self) -> bool {
-        self.topic_check.as_ref().is_some_and(|check| check.is_allowed.is_none())
-    }
-
+    /// Asks the backend about the topic for which deliveries wait.
     pub(super) async fn check_topic(&mut self) -> Result<(), Fault> {
-        let Some(mut check) = self.topic_check.take() else { return Ok(()) };
-        check.is_allowed = Some(self.ask_backend(&check.key).await?.is_ok());
-        self.topic_check = Some(check);
+        let Some(question) = self.topic_check.take_question() else { return Ok(()) };
+        let is_allowed = self.ask_backend(question.key()).await?.is_ok();
+        self.topic_check.answer(question, is_allowed);
         Ok(())
     }
 }

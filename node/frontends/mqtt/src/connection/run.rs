@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::task::Poll;
-use std::time::Duration;
 
 use warren_broker::access::{Permission, Resource, Revoked};
 use warren_broker::events::Attributed;
@@ -14,7 +13,6 @@ use warren_proto::egress::FrameSink;
 use warren_proto::mqtt::{Frame, Packet, Qos, Reason, Violation, kind, write};
 
 use super::Connection;
-use super::pacing::Pacing;
 use super::queues::queue_deleted;
 use crate::fault::{End, Fault};
 use crate::sent::WINDOW;
@@ -46,7 +44,7 @@ impl Connection {
 
         loop {
             let throttled = self.flush().await?;
-            let blocking = if self.has_published { Blocking::BetweenMessages } else { Blocking::Exempt };
+            let blocking = if self.input.has_published() { Blocking::BetweenMessages } else { Blocking::Exempt };
             let reading = self.apply_back_pressure(blocking);
             self.transport.check_progress(reading).map_err(|why| Fault::new(Reason::QUOTA_EXCEEDED, why))?;
             let due = self.next_tick();
@@ -57,22 +55,22 @@ impl Connection {
             // Socket readiness does not yield to other tasks by itself.
             self.transport.cooperate().await;
             let writing = throttled || self.transport.has_output();
-            let stalled = !self.has_room() || self.replay.is_some();
+            let stalled = !self.has_room() || self.replay.is_pending();
             let reads_ahead = !reading && self.may_read_ahead();
             // While a PUBLISH waits for this node's routing metadata to catch up, do not watch the socket for a hangup:
             // the PUBLISH has to wait even if the client is gone. `tick_held` checks for a hangup on each tick instead.
             let ignores_socket =
-                !reads_ahead && (self.awaits_routes() || (self.pacing.has_just_paused() && self.is_saturated()));
+                !reads_ahead && (self.awaits_routes() || (self.input.has_just_paused() && self.is_saturated()));
             let transport = &self.transport;
-            let mailbox = &self.mailbox;
+            let mailbox = self.queues.mailbox();
             let wake = tokio::select! {
-                () = std::future::ready(()), if self.pacing.is_waiting() && reading => Wake::Read,
+                () = std::future::ready(()), if self.input.is_waiting() && reading => Wake::Read,
                 ready = transport.readable(reading || reads_ahead), if !ignores_socket => {
                     ready.map(|()| if reads_ahead { Wake::ReadAhead } else { Wake::Read }).map_err(End::Lost)?
                 }
                 ready = transport.writable(), if writing => ready.map(|()| Wake::Flush).map_err(End::Lost)?,
                 Some(event) = self.events.recv() => self.handle_events(event).map(|()| Wake::Flush)?,
-                exists = poll_fn(|cx| mailbox.as_ref().map_or(Poll::Pending, |open| open.messages.poll(cx, stalled))) => {
+                exists = poll_fn(|cx| mailbox.map_or(Poll::Pending, |mailbox| mailbox.poll(cx, stalled))) => {
                     exists.then_some(Wake::Flush).ok_or_else(queue_deleted)?
                 }
                 order = &mut self.claim.takeover => return Err(Box::pin(self.taken_over(order.ok())).await),
@@ -87,10 +85,10 @@ impl Connection {
             }
             match wake {
                 Wake::Tick if !self.is_silent() => {
-                    if !self.oversized.is_empty() {
+                    if self.backlog.has_oversized() {
                         Box::pin(self.settle_oversized()).await;
                     }
-                    if self.deferred.is_some() && self.mqtt.outage().is_none() {
+                    if self.record.deferred().is_some() && self.mqtt.outage().is_none() {
                         Box::pin(self.try_write_deferred()).await?;
                     }
                     self.tick_held()?;
@@ -104,39 +102,41 @@ impl Connection {
                 // although input is waiting in the socket.
                 Wake::Read | Wake::Tick => self.read().await?,
                 Wake::ReadAhead => {
-                    self.pause = Duration::ZERO;
+                    self.timer.note_activity();
                     self.read_ahead()?;
                 }
-                Wake::Flush => self.pause = Duration::ZERO,
+                Wake::Flush => self.timer.note_activity(),
             }
         }
     }
 
     async fn read(&mut self) -> Result<(), End> {
-        self.pause = Duration::ZERO;
-        let result = if self.pacing.is_waiting() {
+        self.timer.note_activity();
+        let result = if self.input.is_waiting() {
             self.transport.last_read = tokio::time::Instant::now();
-            let result = self.pacing.resume();
+            let result = self.input.resume();
             // If the session is still saturated, this wake-up was a hangup, so stop pacing the remaining packets.
             if self.is_saturated() {
-                self.pacing = Pacing::Ending;
+                self.input.stop_pacing();
             }
             result
         } else {
             let result = self.transport.try_read().map(drop);
-            self.read_ahead = None;
+            self.input.forget_read_ahead();
             self.gate.arm();
             result
         };
         Violation { reason: Reason::KEEP_ALIVE_TIMEOUT, text: "keep alive timeout" }.unless(!self.confirm_silence())?;
         self.handle_input().await?;
-        self.pacing.defer(result).map_err(End::Lost)
+        self.input.defer(result).map_err(End::Lost)
     }
 
     /// Reads from a client that has left. At the quota, only its acknowledgements and its DISCONNECT matter: storing its
     /// publishes would let clients that never wait exceed the quota without bound. None of them was acknowledged.
     async fn read_remains(&mut self) -> Result<(), End> {
-        self.skips_publishes |= self.gate.blockers().quota;
+        if self.gate.blockers().quota {
+            self.input.skip_publishes();
+        }
         self.read().await
     }
 
@@ -147,25 +147,28 @@ impl Connection {
 
     /// Whether the client could resend as many QoS 2 publishes as subscribers remember of one origin.
     fn is_resend_window_full(&self) -> bool {
-        self.expiry > 0 && self.acks.qos2() as u64 >= WINDOW
+        self.record.is_persistent() && self.acks.qos2() as u64 >= WINDOW
     }
 
     /// Makes the connection's first publish wait at the quota, and returns whether it does. Clients that connect for
     /// each message would otherwise never be blocked.
     fn hold_first_publish(&mut self) -> bool {
-        if self.has_published || !self.is_at_publish() {
+        if self.input.has_published() || !self.is_at_publish() {
             return false;
         }
-        self.has_published = self.transport.input.len() <= LARGE && self.gate.blockers().quota;
-        self.has_published && self.pacing.pause()
+        let is_held = self.transport.input.len() <= LARGE && self.gate.blockers().quota;
+        if is_held {
+            self.input.note_publish();
+        }
+        is_held && self.input.pause()
     }
 
     /// Handles the packets that were read, until the session can take no more publishes.
     async fn handle_input(&mut self) -> Result<(), End> {
         while !self.hold_first_publish() {
             self.arm_for_read_ahead();
-            if self.awaits_routes() && !self.skips_publishes {
-                if self.pacing.pause() {
+            if self.awaits_routes() && !self.input.skips_publishes() {
+                if self.input.pause() {
                     break;
                 }
                 // The client is gone or replaced, so the connection has nobody to serve meanwhile.
@@ -184,7 +187,7 @@ impl Connection {
             }
 
             match self.mqtt.settings.packet_limits.read(&frame, self.version)? {
-                Packet::Publish(publish) if self.skips_publishes => {
+                Packet::Publish(publish) if self.input.skips_publishes() => {
                     // Count only QoS 0 publishes as dropped. With a higher QoS, the client notices the missing
                     // acknowledgement.
                     self.mqtt.broker.sessions().count_dropped_publishes(u64::from(publish.qos == Qos::Zero));
@@ -196,7 +199,7 @@ impl Connection {
                     if let Some(undecided) = self.publish(&publish, &frame.body, None)? {
                         Box::pin(self.publish_undecided(&publish, &frame.body, undecided)).await?;
                     }
-                    if (self.is_saturated() || self.staged.is_full()) && self.pacing.pause() {
+                    if (self.is_saturated() || self.staged.is_full()) && self.input.pause() {
                         break;
                     }
                     if self.staged.is_overfull() {
@@ -222,20 +225,22 @@ impl Connection {
     }
 
     async fn disconnect(&mut self, reason: Reason, session_expiry: Option<u32>) -> End {
-        if self.expiry == 0 && session_expiry > Some(0) {
+        if !self.record.is_persistent() && session_expiry > Some(0) {
             return Violation::protocol("a session expiry interval of 0 cannot be raised").into();
         }
-        let wanted = self.mqtt.settings.granted_expiry(session_expiry.unwrap_or(self.expiry));
-        let shares = self.shares().to_vec();
-        if wanted >= self.expiry || self.may_end(&shares).await {
-            self.expiry = wanted;
+        let wanted = self.mqtt.settings.granted_expiry(session_expiry.unwrap_or(self.record.expiry()));
+        let shares = self.record.shares().to_vec();
+        if wanted >= self.record.expiry() || self.may_end(&shares).await {
+            self.record.set_expiry(wanted);
         }
-        self.will.take_if(|_| reason == Reason::SUCCESS);
+        if reason == Reason::SUCCESS {
+            self.will.discard();
+        }
         End::Disconnected
     }
 
     async fn taken_over(&mut self, order: Option<Takeover>) -> End {
-        self.pacing = Pacing::Ending;
+        self.input.stop_pacing();
         // Handle the old connection's remaining input. A client that reconnects at once can overtake its own last
         // packets, including its DISCONNECT.
         for _ in 0..TAKEOVER_READS {
@@ -255,9 +260,9 @@ impl Connection {
         // If the session is resumed, a will with a delay goes into the session's record, where the new connection cancels
         // it. A clean start ends the session, and with it the delay (section 3.1.3.2.2).
         if self.is_replaced() {
-            self.will = None;
+            self.will.discard();
         } else if !order.is_some_and(|order| order.cancel_will) {
-            self.will.iter_mut().for_each(|will| will.delay = 0);
+            self.will.cancel_delay();
         }
         Fault::new(Reason::SESSION_TAKEN_OVER, "another connection has the same client identifier").into()
     }
@@ -279,7 +284,7 @@ impl Connection {
         for output in outputs {
             match output {
                 Output::Deliver(delivery) => self.backlog.push_back(delivery),
-                Output::Cancelled { tag } if self.shares().iter().any(|share| tag == share.queue) => {
+                Output::Cancelled { tag } if self.record.shares().iter().any(|share| tag == share.queue) => {
                     self.detached = true
                 }
                 Output::Cancelled { .. } | Output::Failed { .. } => return Err(queue_deleted()),
@@ -305,10 +310,10 @@ impl Connection {
         }
         self.write_acks();
         self.deliver();
-        while self.needs_commit() || self.needs_search() || self.needs_topic_check() {
+        while self.needs_commit() || self.replay.needs_search() || self.topic_check.is_pending() {
             if self.needs_commit() {
                 Box::pin(self.commit()).await?;
-            } else if self.needs_search() {
+            } else if self.replay.needs_search() {
                 Box::pin(self.search_retained()).await;
             } else {
                 Box::pin(self.check_topic()).await?;
@@ -320,7 +325,7 @@ impl Connection {
             self.write_acks();
             self.deliver();
         }
-        self.session.count_as_consumer(!self.subscriptions.is_empty() || !self.shares().is_empty());
+        self.session.count_as_consumer(!self.subscriptions.is_empty() || !self.record.shares().is_empty());
         self.session.flush();
         self.registration.report_unfinished(self.acks.count(), self.flows.in_flight());
         let throttled = !self.has_room() && !self.transport.is_muted();
@@ -330,16 +335,16 @@ impl Connection {
 
     /// Returns whether to read from the client.
     fn apply_back_pressure(&mut self, blocking: Blocking) -> bool {
-        self.events.pause_deliveries(!self.backlog.is_empty() || !self.has_room());
+        self.events.pause_deliveries(self.backlog.has_waiting() || !self.has_room());
 
         // A large publish that waits for routes stays charged as an incomplete one. Otherwise every connection could
         // hold one beyond the budget.
         let needs_routes = self.awaits_routes();
-        let parsing = !self.pacing.is_waiting() || (needs_routes && self.transport.input.len() > LARGE);
+        let parsing = !self.input.is_waiting() || (needs_routes && self.transport.input.len() > LARGE);
         self.transport.admit_input(Held::default(), parsing);
 
         let awaits_queues = self.is_resend_window_full()
-            || (self.has_published && (self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED));
+            || (self.input.has_published() && (self.session.is_blocked() || self.acks.count() >= MAX_UNCONFIRMED));
         let awaits_client = self.is_output_full();
         let demand = Demand { blocking, needs_routes, awaits_queues, awaits_client, takes_input: true };
         self.gate.check(&self.transport, demand).is_none()
@@ -351,7 +356,7 @@ impl Connection {
 
     /// Returns whether the subscriptions have to be checked again. The first call says so if a session was resumed.
     fn check_access(&mut self) -> Result<bool, Fault> {
-        match self.registration.shared.check_access(&self.caller) {
+        match self.registration.check_access(&self.caller) {
             Ok(false) => Ok(false),
             Ok(true) => {
                 let access = self.mqtt.broker.access();
@@ -364,7 +369,7 @@ impl Connection {
                     )?;
                 }
                 self.last_delivery = None;
-                self.topic_check = None;
+                self.topic_check.clear();
                 Ok(self.may_have_forbidden_subscriptions())
             }
             Err(Revoked::Closed(reason)) => Err(forced(&self.mqtt.broker, reason)),

@@ -44,10 +44,6 @@ fn durable(queue: &Queue, kind: QueueKind) -> Queue {
 }
 
 impl Connection {
-    pub(super) fn shares(&self) -> &[MqttShare] {
-        self.record.as_ref().map_or(&[], |record| &record.shares)
-    }
-
     pub(super) async fn join_share(
         &mut self,
         filter: &str,
@@ -61,30 +57,28 @@ impl Connection {
         let Some(queue) = shared_queue(filter) else { return Ok(Reason::TOPIC_FILTER_INVALID) };
         let options = SubscriptionOptions { qos: options.qos.min(self.mqtt.settings.max_qos), ..options };
         let share = MqttShare { queue, options: options.to_byte().into(), id, is_exact: self.mqtt.has_exact_topics() };
-        let joined = self.shares().iter().position(|joined| joined.queue == share.queue);
-        if joined.is_none() && self.shares().len() >= MAX_SHARES {
+        if !self.record.has_share(&share.queue) && self.record.shares().len() >= MAX_SHARES {
             return Ok(Reason::QUOTA_EXCEEDED);
         }
 
         let writes = self.declare_group(&share).await?;
         let pattern = Subscription::of_share(&share, self.mqtt.settings.translation).filter.pattern;
         self.mqtt.warn_of_literal_star(&self.client_id, filter, &pattern);
-        if options.qos == Qos::Two && self.expiry > 0 {
+        if options.qos == Qos::Two && self.record.is_persistent() {
             // The session needs its own queue, to which other members hand over the messages that are assigned to it.
             self.require_session_queue(SessionQueue::Qos1, changes).await?;
         }
 
-        let Some(stored) = &mut self.record else { return Ok(Reason::UNSPECIFIED_ERROR) };
-        changes.writes.extend([writes, share.join(&self.caller.vhost, &self.client_id)]);
-        match joined {
-            Some(at) => stored.record.shares[at] = share,
-            None => stored.record.shares.push(share),
+        if !self.record.is_stored() {
+            return Ok(Reason::UNSPECIFIED_ERROR);
         }
+        changes.writes.extend([writes, share.join(&self.caller.vhost, &self.client_id)]);
+        self.record.put_share(share);
         Ok(Reason(options.qos as u8))
     }
 
     pub(super) async fn leave_share(&mut self, queue: &str) -> Result<Option<Write>, Fault> {
-        if self.shares().iter().all(|share| share.queue != queue) {
+        if !self.record.has_share(queue) {
             return Ok(None);
         }
         // Check the configure permission again: the last member to leave deletes the queue, and another user may have
@@ -95,26 +89,28 @@ impl Connection {
 
     /// Leaves a shared subscription without a check of permissions. Returns the write that removes the member.
     pub(super) fn remove_share(&mut self, queue: &str) -> Option<Write> {
-        let at = self.shares().iter().position(|share| share.queue == queue)?;
+        let share = self.record.remove_share(queue)?;
         self.detach(queue);
-        let share = self.record.as_mut()?.record.shares.remove(at);
         Some(share.leave(&self.caller.vhost, &self.client_id))
     }
 
     /// The queues of the shared subscriptions that have a consumer.
     pub(super) fn consumed_shares(&self) -> impl Iterator<Item = &str> {
-        self.shares().iter().map(|share| &*share.queue).filter(|queue| self.session.has_consumer(queue.as_bytes()))
+        self.record
+            .shares()
+            .iter()
+            .map(|share| &*share.queue)
+            .filter(|queue| self.session.has_consumer(queue.as_bytes()))
     }
 
     /// Leaves the shared subscriptions to their other members, once the client is gone. The session's own queues have no
     /// other consumer. Unsettled messages stay if `expects_acks`, or if some are assigned to this session for QoS 2.
     pub(super) fn release_shares(&mut self, expects_acks: bool) {
         for queue in self.consumed_shares().map(str::to_owned).collect::<Vec<_>>() {
-            if expects_acks || self.assignments.is_some() || self.needs_commit() {
+            if expects_acks || self.assignments.is_in_use() || self.needs_commit() {
                 self.detach(&queue);
             } else {
-                self.backlog.retain(|delivery| delivery.tag != queue);
-                self.oversized.retain(|message| message.consumer_tag != queue);
+                self.backlog.remove_consumer(&queue);
                 self.session.flush();
                 self.session.remove_consumer(queue.as_bytes());
             }
@@ -127,7 +123,8 @@ impl Connection {
     }
 
     fn needs_storage(&self, share: &MqttShare) -> bool {
-        self.expiry > 0 || Subscription::of_share(share, self.mqtt.settings.translation).options.qos != Qos::Zero
+        self.record.is_persistent()
+            || Subscription::of_share(share, self.mqtt.settings.translation).options.qos != Qos::Zero
     }
 
     /// A transient queue holds nothing that would be worth waiting for its node.
@@ -164,7 +161,7 @@ impl Connection {
     /// Makes the existing queues of a persistent session's shared subscriptions durable. This precedes storing them,
     /// since a session that is resumed with a transient queue counts as lost.
     pub(super) async fn make_shares_durable(&mut self) -> Result<(), Fault> {
-        let shares = if self.expiry > 0 { self.shares().to_vec() } else { Vec::new() };
+        let shares = if self.record.is_persistent() { self.record.shares().to_vec() } else { Vec::new() };
         for share in shares {
             if let Some(queue) = self.queue_of(&share).filter(|queue| !queue.durable) {
                 self.check_queue(Permission::Read, &share.queue).await?;
@@ -181,7 +178,7 @@ impl Connection {
                 || self.queue_of(share).is_some_and(|queue| self.must_change(&queue, share))
                 || self.lacks_replicas(share)
         };
-        for share in self.shares().iter().filter(is_due).cloned().collect::<Vec<_>>() {
+        for share in self.record.shares().iter().filter(is_due).cloned().collect::<Vec<_>>() {
             self.attach_share(&share).await?;
         }
         Ok(())

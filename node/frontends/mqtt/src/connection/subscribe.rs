@@ -48,7 +48,7 @@ impl Connection {
         self.check_reply_fits(filters.len())?;
         self.finish_earlier_packets().await?;
         self.write_deferred().await?;
-        if self.record.is_none() && filters.iter().any(|(filter, _)| filter.starts_with(topic::SHARE)) {
+        if !self.record.is_stored() && filters.iter().any(|(filter, _)| filter.starts_with(topic::SHARE)) {
             let record = self.new_record();
             self.acquire(Vec::new(), record).await?;
         }
@@ -108,7 +108,7 @@ impl Connection {
         // Catch up with the metadata, so that the subscription gets every retained message that was acknowledged before
         // it. If there are writes, they have the same effect.
         if changes.writes.is_empty()
-            && self.replay.is_some()
+            && self.replay.is_pending()
             && !matches!(self.mqtt.with_majority(self.mqtt.broker.metadata().fence(STORE_TIMEOUT)).await, Some(Ok(())))
         {
             tracing::warn!(client_id = &*self.client_id, "retained messages may be out of date");
@@ -135,7 +135,7 @@ impl Connection {
         let options = SubscriptionOptions { qos: options.qos.min(self.mqtt.settings.max_qos), ..options };
         let new = Subscription { filter: self.parse_filter(filter), options, id };
         // A session without a record is never read back from its bindings.
-        let has_exact_filters = self.record.as_ref().is_none_or(|record| record.has_exact_filters);
+        let has_exact_filters = self.record.stored().is_none_or(|record| record.has_exact_filters);
         let (spec, binding) =
             self.plan_binding(&new, new.queue().name(&self.client_id), new.arguments(has_exact_filters))?;
         let asking = self.claim.asking();
@@ -166,7 +166,7 @@ impl Connection {
         if self.mqtt.settings.retain
             && matches!((options.retain_handling, is_new), (RetainHandling::Always, _) | (RetainHandling::IfNew, true))
         {
-            self.replay.get_or_insert_default().request(new.filter);
+            self.replay.request(new.filter);
         }
         Ok(Reason(options.qos as u8))
     }
@@ -181,11 +181,11 @@ impl Connection {
         changes: &mut Changes,
     ) -> Result<(), Fault> {
         let name: Arc<str> = which.name(&self.client_id).into();
-        if self.queues[which as usize].is_none() && !changes.queues.contains(&name) {
+        if self.queues.get(which).is_none() && !changes.queues.contains(&name) {
             let queue = self.plan_session_queue(which).await?;
             changes.writes.push(self.mqtt.broker.topology().within_queue_limit(&queue, queue.create_or_get()));
             changes.queues.push(name);
-            self.record.iter_mut().for_each(|stored| stored.record.queues += 1);
+            self.record.count_queue();
         }
         Ok(())
     }
@@ -226,8 +226,8 @@ impl Connection {
     /// The caller deletes the binding.
     pub(super) fn forget_subscription(&mut self, filter: &Filter) {
         self.subscriptions.remove(filter);
-        if self.expiry > 0 {
-            self.queued_replays.get_or_insert_default().has_gaps = true;
+        if self.record.is_persistent() {
+            self.replay.note_unsubscribe();
         }
     }
 
@@ -238,9 +238,9 @@ impl Connection {
         self.last_publish = None;
         self.last_delivery = None;
         // After a failure the record here may be ahead of the stored one, and must not be saved.
-        self.make_shares_durable().await.inspect_err(|_| self.record = None)?;
-        writes.extend(self.save_record());
-        self.write(writes).await.inspect_err(|_| self.record = None)?;
+        self.make_shares_durable().await.inspect_err(|_| self.record.abandon())?;
+        writes.extend(self.record.save(&mut self.flows));
+        self.write(writes).await.inspect_err(|_| self.record.abandon())?;
         for name in queues {
             self.attach(&name).await?;
         }

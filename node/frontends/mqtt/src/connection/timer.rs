@@ -11,12 +11,6 @@ use warren_proto::mqtt::Reason;
 use super::Connection;
 use crate::fault::{End, Fault};
 
-/// The interval while the connection is busy. It grows while nothing happens.
-const TICK: Duration = Duration::from_millis(100);
-/// The longest interval with consumers, whose queues may vanish unannounced, and without.
-const CONSUMER_TICK: Duration = Duration::from_secs(10);
-const IDLE_TICK: Duration = Duration::from_secs(3600);
-
 impl Connection {
     fn websocket_timeout(&self) -> Option<Duration> {
         (self.transport.framing() == Framing::WebSocket).then_some(self.mqtt.settings.websocket.idle_timeout)
@@ -24,8 +18,7 @@ impl Connection {
 
     /// How long the client may send nothing.
     fn read_timeout(&self) -> Option<Duration> {
-        let keep_alive = (self.keep_alive > 0).then(|| Duration::from_millis(u64::from(self.keep_alive) * 1500));
-        keep_alive.into_iter().chain(self.websocket_timeout()).min()
+        self.timer.keep_alive_timeout().into_iter().chain(self.websocket_timeout()).min()
     }
 
     fn read_deadline(&self) -> Option<Instant> {
@@ -53,18 +46,18 @@ impl Connection {
         let deadlines = [
             self.read_deadline(),
             self.write_deadline(),
-            self.acks.close_at,
+            self.acks.close_at(),
             self.ping_time().filter(|at| *at > now),
-            self.registration.shared.access_expiry(),
+            self.registration.access_expiry(),
         ];
-        deadlines.into_iter().flatten().fold(now + self.pause.max(TICK), Instant::min)
+        deadlines.into_iter().flatten().fold(now + self.timer.interval(), Instant::min)
     }
 
     pub(super) fn tick(&mut self) -> Result<(), End> {
         if has_passed(self.write_deadline()) {
             return Err(End::Lost(io::Error::other("send timeout: the client does not read")));
         }
-        if has_passed(self.acks.close_at) {
+        if has_passed(self.acks.close_at()) {
             return Err(Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, "a publish was rejected").into());
         }
         if has_passed(self.ping_time()) {
@@ -78,16 +71,16 @@ impl Connection {
         self.detached |= self.has_lost_transient_share();
         self.tick_assignments();
         self.registration.report_qos2_flows(self.flows.unfinished_qos2() as u64);
-        if self.pause.is_zero() || self.session.is_waiting() || self.awaits_routes() {
-            self.pause = TICK;
+        if self.timer.has_activity() || self.session.is_waiting() || self.awaits_routes() {
+            self.timer.stay_busy();
             return Ok(());
         }
-        let expects_change = self.session.needs_tick() || self.deferred.is_some();
-        self.pause = if expects_change { (self.pause * 4).min(CONSUMER_TICK) } else { IDLE_TICK };
+        let expects_change = self.session.needs_tick() || self.record.deferred().is_some();
+        self.timer.back_off(expects_change);
         self.last_publish = None;
         self.last_delivery = None;
         self.transport.shrink();
-        self.backlog.shrink_to_fit();
+        self.backlog.shrink();
         self.acks.shrink();
         Ok(())
     }
@@ -98,10 +91,10 @@ impl Connection {
 
         // Only the session's own queues count. Disconnecting the members of a shared subscription would delete its messages.
         let router = self.mqtt.broker.router();
-        if let Some(queue) = self.queues.iter().flatten().find(|queue| router.home_status(queue) == HomeStatus::Lost) {
+        if let Some(queue) = self.queues.iter().find(|queue| router.home_status(queue) == HomeStatus::Lost) {
             return failed(format!("the node of queue '{}' is down", queue.name));
         }
-        let Some(own) = &self.record else { return Ok(()) };
+        let Some(own) = self.record.stored() else { return Ok(()) };
         match self.mqtt.record_of(&own.vhost, &own.client_id)? {
             Some(stored) if stored.create_revision == own.create_revision && stored.disconnected_ms.is_none() => Ok(()),
             _ => failed("the session was released while this node was unreachable".into()),

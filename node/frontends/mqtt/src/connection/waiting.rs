@@ -20,8 +20,8 @@ use warren_proto::mqtt::{kind, write};
 
 use super::Connection;
 use super::held::READ_AHEAD;
-use super::pacing::Pacing;
-use crate::read_ahead::{ReadAhead, take_ping_replies};
+use super::state::Input;
+use crate::read_ahead::take_ping_replies;
 use crate::writes::{Turn, WaitingLine};
 
 /// A shorter wait leaves the socket alone, so packets are answered in their order. It is half the shortest keep alive.
@@ -60,23 +60,23 @@ impl Connection {
     /// Waits for the backend's answers about the latest publish.
     pub(super) async fn await_backend(&mut self) {
         let _asking = self.claim.asking();
-        let Connection { transport, read_ahead, pacing, is_greeted, publisher, .. } = self;
-        let mut client = HeldClient { transport, read_ahead, pacing, gate: None, is_greeted: *is_greeted };
+        let Connection { transport, input, publisher, .. } = self;
+        let mut client = HeldClient { transport, input, gate: None };
         client.serve_during(publisher.ask_backend(), Instant::now(), OnHangup::Keep).await;
     }
 
     /// Waits until the node can keep the latest publish. Later acknowledgements wait too, because the publish may be the
     /// result of the jobs that they acknowledge.
     pub(super) async fn await_room(&mut self) {
-        let Connection { transport, read_ahead, pacing, is_greeted, gate, .. } = self;
+        let Connection { transport, input, gate, .. } = self;
         gate.show(Some(HoldReason::Queues));
-        let mut client = HeldClient { transport, read_ahead, pacing, gate: None, is_greeted: *is_greeted };
+        let mut client = HeldClient { transport, input, gate: None };
         client.serve_during(gate.catch_up(), Instant::now(), OnHangup::Release).await;
     }
 
     fn split(&mut self) -> (HeldClient<'_>, &mut ClientIdGuard) {
-        let Connection { transport, read_ahead, pacing, gate, is_greeted, claim, .. } = self;
-        (HeldClient { transport, read_ahead, pacing, gate: Some(gate), is_greeted: *is_greeted }, claim)
+        let Connection { transport, input, gate, claim, .. } = self;
+        (HeldClient { transport, input, gate: Some(gate) }, claim)
     }
 }
 
@@ -113,11 +113,9 @@ enum OnHangup {
 /// The parts of a connection that a wait may change.
 struct HeldClient<'a> {
     transport: &'a mut Transport,
-    read_ahead: &'a mut Option<Box<ReadAhead>>,
-    pacing: &'a mut Pacing,
+    input: &'a mut Input,
     /// Set if the wait is for the metadata, which listings then show.
     gate: Option<&'a mut Gate>,
-    is_greeted: bool,
 }
 
 impl HeldClient<'_> {
@@ -167,8 +165,8 @@ impl HeldClient<'_> {
                 Ok(true) => {}
                 Ok(false) => continue,
                 Err(error) => {
-                    self.pacing.pause();
-                    let _ = self.pacing.defer(Err(error));
+                    self.input.pause();
+                    let _ = self.input.defer(Err(error));
                     if on_hangup == OnHangup::Release {
                         self.transport.release_socket();
                     }
@@ -177,8 +175,8 @@ impl HeldClient<'_> {
             }
 
             // The event loop must handle this input although the socket will not announce it again.
-            self.pacing.pause();
-            self.read_ahead.get_or_insert_default().extend(self.transport.input.len() - known);
+            self.input.pause();
+            self.input.note_read_ahead(self.transport.input.len() - known);
             self.transport.admit_input(Held::default(), false);
             self.answer_pings();
             sleep(READ_INTERVAL).await;
@@ -186,11 +184,11 @@ impl HeldClient<'_> {
     }
 
     fn answer_pings(&mut self) {
-        if !self.is_greeted {
+        if !self.input.is_greeted() {
             return;
         }
         let mut replies = BytesMut::new();
-        for _ in 0..self.read_ahead.get_or_insert_default().take_pings(&mut self.transport.input) {
+        for _ in 0..self.input.take_pings(&mut self.transport.input) {
             write::frame(&mut replies, kind::PINGRESP, &[]);
         }
         // A failure mutes the transport, and the client's packets still count.

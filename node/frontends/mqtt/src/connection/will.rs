@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 use warren_broker::clock::now_ms;
 use warren_broker::feature_flags::Release;
 use warren_broker::{PublishOptions, Publisher};
@@ -18,31 +17,15 @@ use warren_proto::mqtt::{Connect, Qos, Reason};
 
 use super::close::{awaited_in_vain, take_turn};
 use super::open::will_delay;
+use super::state::{Storage, Will};
 use super::{Connection, queued};
 use crate::fault::Fault;
 use crate::flows::Identity;
+use crate::held_wills;
 use crate::retained::STORE_TIMEOUT;
-use crate::{held_wills, sweeper};
 
 /// Bytes of a will that can be stored. The rest of a record is for its other fields.
 const MAX_STORED: usize = MAX_PAYLOAD - 4096;
-
-pub struct Will {
-    message: Message,
-    /// In seconds.
-    pub delay: u32,
-    storage: Storage,
-    /// When the timer last looked who owns the stored copy.
-    checked_at: Instant,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Storage {
-    /// Only this connection has the will.
-    Never,
-    Pending,
-    Stored,
-}
 
 impl Connection {
     /// Takes the will of a CONNECT. It counts only once CONNACK is sent.
@@ -60,7 +43,7 @@ impl Connection {
                 Err(fault) => tracing::info!(client_id = &*self.client_id, reason = fault.text, "will not stored"),
             }
         }
-        self.will = Some(Box::new(Will { message, delay: will_delay(connect), storage, checked_at: Instant::now() }));
+        self.will.accept(message, will_delay(connect), storage);
     }
 
     /// Another node cannot ask a token or a backend about this client, so only a will that is allowed now is stored.
@@ -72,27 +55,21 @@ impl Connection {
     }
 
     /// The write that stores this connection's will, or else cancels the will that an earlier connection has left on a
-    /// failed node. Once it is applied, call [`will_stored`](Self::will_stored).
+    /// failed node. Once it is applied, call [`note_stored`](super::state::WillSlot::note_stored).
     pub(super) fn store_will(&self) -> Option<Write> {
         let vhost = &self.caller.vhost;
-        let Some(will) = self.will.as_ref().filter(|will| will.storage != Storage::Never) else {
+        let Some(will) = self.will.get().filter(|will| will.storage() != Storage::Never) else {
             let earlier = MqttWill::owner_of(&self.mqtt.broker.metadata().tree(), vhost, &self.client_id);
             return earlier.map(|_| MqttWill::cancel(vhost, &self.client_id));
         };
         let user = &self.caller.user;
         let record = MqttWill {
-            message: [&will.message.head()[..], will.message.body()].concat(),
-            delay: will.delay,
+            message: will.encode(),
+            delay: will.delay(),
             internal_user: user.is_internal().then(|| user.name.to_string()),
             ..MqttWill::default()
         };
         Some(record.owned_by(self.session.id()).put(vhost, &self.client_id))
-    }
-
-    pub(super) fn will_stored(&mut self) {
-        if let Some(will) = self.will.as_mut().filter(|will| will.storage == Storage::Pending) {
-            will.storage = Storage::Stored;
-        }
     }
 
     /// The deletion of this connection's stored will, if it has one.
@@ -104,18 +81,17 @@ impl Connection {
 
     /// Runs [`check_will`](Self::check_will) no more often than the sweeps that take wills over.
     pub(super) fn watch_will(&mut self) -> Result<(), Fault> {
-        let Some(will) = self.will.as_mut().filter(|will| will.checked_at.elapsed() >= sweeper::INTERVAL) else {
+        if !self.will.start_check() {
             return Ok(());
-        };
-        will.checked_at = Instant::now();
-        self.will.iter().try_for_each(|will| self.check_will(will))
+        }
+        self.will.get().map_or(Ok(()), |will| self.check_will(will))
     }
 
     /// Fails if this connection no longer owns its stored will. Subscribers may then believe that the client is offline,
     /// until it connects again.
     fn check_will(&self, will: &Will) -> Result<(), Fault> {
         let owner = || MqttWill::owner_of(&self.mqtt.broker.metadata().tree(), &self.caller.vhost, &self.client_id);
-        if will.storage != Storage::Stored || owner().is_some_and(|(owner, _)| owner == self.session.id()) {
+        if will.storage() != Storage::Stored || owner().is_some_and(|(owner, _)| owner == self.session.id()) {
             return Ok(());
         }
         if self.is_replaced() {
@@ -126,17 +102,17 @@ impl Connection {
     }
 
     /// Publishes the will, or leaves it in the session's record until its delay is over.
-    pub(super) async fn publish_will(&mut self, will: Will, stopping: bool) -> Result<(), Fault> {
+    pub(super) async fn publish_will(&mut self, mut will: Will, stopping: bool) -> Result<(), Fault> {
         self.check_will(&will)?;
         // The expiry of a token is one of the reasons for a will, and must not also forbid it.
         if self.caller.user.has_token() {
             let broker = Arc::clone(&self.mqtt.broker);
             self.publisher = Publisher::new(broker, self.caller.user.without_expiry(), Arc::clone(&self.caller.vhost));
         }
-        self.route_waiting(&will.message).await?;
-        if let (delay @ 1.., Some(stored)) = (will.delay.min(self.expiry), &mut self.record) {
-            stored.record.will = [&will.message.head()[..], will.message.body()].concat();
-            stored.record.will_due_ms = Some(now_ms() + u64::from(delay) * 1000);
+        self.route_waiting(will.message()).await?;
+        let delay = will.delay().min(self.record.expiry());
+        if delay > 0 && self.record.is_stored() {
+            self.record.delay_will(will.encode(), delay);
             return Ok(());
         }
         // The will waits for current routes like any publish, but the other members of a group need not.
@@ -147,21 +123,23 @@ impl Connection {
 
         let mqtt = Arc::clone(&self.mqtt);
         let lines = Arc::clone(&self.writes);
-        let retained = will.message.mqtt_attributes().retain;
+        let retained = will.message().mqtt_attributes().retain;
         if retained && lines.closing.is_busy() {
             self.cancel_consumers();
         }
         let turn = if retained { take_turn(&mqtt, &lines, &mut self.claim).await } else { None };
-        let will = Will { message: will.message.with_received_at(now_ms()), ..will };
+        will.set_received_at(now_ms());
         Box::pin(self.confirm_will(&will, stopping)).await?;
         drop(turn);
         if !stopping {
             mqtt.broker.metadata().await_routes(&self.caller.vhost).await;
         }
-        let mut route = self.route_waiting(&will.message).await?;
-        held_wills::hold(&mqtt.broker, &self.caller.vhost, &mut route, &will.message);
-        self.is_will_in_flight = will.storage == Storage::Stored && !route.queues.is_empty();
-        Ok(self.session.submit(&route, queued(&will.message), PublishOptions { token: None, mandatory: false })?)
+        let mut route = self.route_waiting(will.message()).await?;
+        held_wills::hold(&mqtt.broker, &self.caller.vhost, &mut route, will.message());
+        if !route.queues.is_empty() {
+            self.will.note_sent(&will);
+        }
+        Ok(self.session.submit(&route, queued(will.message()), PublishOptions { token: None, mandatory: false })?)
     }
 
     /// Retains the will if it asks for that, and fails if the client has connected elsewhere without this node knowing.
@@ -185,7 +163,7 @@ impl Connection {
         }
         self.check_will(will)?;
 
-        let will = &will.message;
+        let will = will.message();
         let guard = self.epoch_guard();
         let retaining = mqtt.retain_will(&self.caller.vhost, will, &guard);
         let result = if current { Some(retaining.await) } else { mqtt.with_majority(retaining).await };
