@@ -1,4 +1,6 @@
-//! A connection after its handshake: its state and its event loop.
+//! A connection after its handshake, and its event loop.
+//!
+//! The parts of its state are in [`state`], each with private fields. The other modules are steps of the loop.
 
 mod access;
 mod busy;
@@ -8,50 +10,25 @@ mod hangup;
 mod input;
 mod intake;
 mod parked;
+mod state;
 
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::BytesMut;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
-use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::Sleep;
-use warren_broker::quota::Blockers;
-use warren_broker::{Broker, ConnectionInfo, EventReceiver, EventSender, Output, operations};
+use warren_broker::{Broker, ConnectionInfo, EventReceiver, EventSender, operations};
 use warren_connection::{DeferredClose, Gate, OpenConnection, Registration};
 use warren_env::time::Instant;
 use warren_proto::amqp091::{
     BasicPublish, ChannelClose, ChannelCloseOk, ChannelOpen, ChannelOpenOk, Frame, FrameKind, FrameSink, Frames,
     Method, ProtocolError, ReplyCode, Scope, method_ids,
 };
-use warren_proto::ids::SessionRef;
 
 use super::framed_socket::{FLUSH_AT, FramedError, FramedSocket, HIGH_WATER, Wake};
 use super::handshake::Opened;
 use crate::channel::{Channel, Context, Step};
 use crate::settings::Settings;
-use busy::{Busy, Late, Operation};
-
-/// Interval of the timer while a channel waits for a reply.
-const TICK: Duration = Duration::from_millis(100);
-/// The interval doubles up to this while nothing happens.
-const LONGEST_TICK: Duration = Duration::from_millis(3200);
-/// The longest that the timer is set for.
-const IDLE: Duration = Duration::from_secs(3600);
-/// Size of the buffers in which the heads of published messages are built, so that many share one allocation.
-const ARENA: usize = 16 << 10;
-
-/// A channel number in use.
-enum Slot {
-    Open(Box<Channel>),
-    /// The channel runs a slow method or is closing, and its frames and events wait here.
-    Busy(Box<Busy>),
-    /// `channel.close` was sent: everything is ignored until the client has replied.
-    Closing,
-}
+use state::{BackPressure, Backlog, Batch, Channels, Hangup, HeldFrames, Operations, Slot, TICK, Ticker};
 
 /// How the connection is to end.
 pub enum End {
@@ -82,60 +59,23 @@ pub struct Running {
     registration: Registration,
     events: EventReceiver,
     sender: EventSender,
-    channels: FxHashMap<u16, Slot>,
-    /// The slow methods and closes of the busy channels.
-    operations: FuturesUnordered<Operation>,
-    /// Parked channels, with the frames that wait for them.
-    parked: FxHashMap<u16, VecDeque<Frame>>,
-    /// Bytes of frames that wait for busy and parked channels.
-    backlog: usize,
-    /// Bytes of delivered message bodies that wait for busy channels.
-    bodies: usize,
-    /// Set if the socket has ended while methods that the client sent before are unfinished.
-    left: Option<FramedError>,
-    /// The client has hung up while a publish was held, and its consumers have been released.
-    has_released: bool,
-    deferred_close: Option<Box<DeferredClose>>,
-    /// A new token is being verified, and later frames wait for it.
-    updates_secret: bool,
-    /// Frames that waited for a channel which is ready again. They come before [`held`](Self::held).
-    late: VecDeque<Late>,
-    /// The channel of each session.
-    sessions: FxHashMap<SessionRef, u16>,
     channel_max: u16,
+    /// The negotiated interval, in seconds; 0 is off.
     heartbeat: u16,
-    /// Frames that were received and are not handled yet, because a queue or the client is slow.
-    held: Option<(Frame, Frames)>,
-    /// The size of the buffer that the latest frames are slices of.
-    batch_bytes: usize,
-    /// Channels with an incomplete message, oldest first.
-    assembling: Vec<u16>,
-    /// Channels that the current batch touched.
-    touched: Vec<u16>,
-    /// Channels to which a queue applies back-pressure.
-    blocking: FxHashSet<u16>,
-    /// Armed for the frames that were last taken from the socket.
-    gate: Gate,
-    /// What the gate said when the socket was last read. Unless it is empty, the client may not publish.
-    blockers: Blockers,
-    /// Whether publishes are held back, by the gate or by back-pressure.
-    holding: bool,
-    /// Set while the socket is not read because the client has published while the gate was shut.
-    blocked: bool,
     /// The client understands `connection.blocked`.
     blocked_notify: bool,
-    /// Whether a channel was used since the last tick or waits for a reply. The timer then runs every `TICK`.
-    active: bool,
-    /// Whether the timer must keep running, at growing intervals, because a channel needs ticks or buffers are still to
-    /// be freed.
-    waiting: bool,
-    /// The timer's current interval while nothing happens.
-    pause: Duration,
-    arena: BytesMut,
-    outputs: Vec<Output>,
-    /// Channels to be ended, and why.
-    faulty: Vec<(u16, ProtocolError)>,
-    peer: std::net::SocketAddr,
+
+    channels: Channels,
+    operations: Operations,
+    backlog: Backlog,
+    hangup: Hangup,
+    deferred_close: Option<Box<DeferredClose>>,
+    held: HeldFrames,
+    /// Armed for the frames that were last taken from the socket.
+    gate: Gate,
+    back_pressure: BackPressure,
+    ticker: Ticker,
+    batch: Batch,
 }
 
 impl OpenConnection for Running {
@@ -164,7 +104,6 @@ impl Running {
             heartbeat: tuning.heartbeat,
             ..framed.transport.connection_info(framed.protocol(), &user.name, &vhost, mechanism.name())
         };
-        let peer = info.peer;
         let (registration, sender, events) = admission.register(&broker, info);
         framed.transport.charge_to(&registration);
         let connection = registration.connection().id;
@@ -184,36 +123,19 @@ impl Running {
             registration,
             events,
             sender,
-            channels: FxHashMap::default(),
-            operations: FuturesUnordered::new(),
-            parked: FxHashMap::default(),
-            backlog: 0,
-            bodies: 0,
-            left: None,
-            has_released: false,
-            deferred_close: None,
-            updates_secret: false,
-            late: VecDeque::new(),
-            sessions: FxHashMap::default(),
             channel_max: tuning.channel_max,
             heartbeat: tuning.heartbeat,
-            held: None,
-            batch_bytes: 0,
-            assembling: Vec::new(),
-            touched: Vec::new(),
-            blocking: FxHashSet::default(),
-            gate,
-            blockers: Blockers::default(),
-            holding: false,
-            blocked: false,
             blocked_notify: client.connection_blocked,
-            active: false,
-            waiting: false,
-            pause: TICK,
-            arena: BytesMut::new(),
-            outputs: Vec::new(),
-            faulty: Vec::new(),
-            peer,
+            channels: Channels::default(),
+            operations: Operations::default(),
+            backlog: Backlog::default(),
+            hangup: Hangup::default(),
+            deferred_close: None,
+            held: HeldFrames::default(),
+            gate,
+            back_pressure: BackPressure::default(),
+            ticker: Ticker::new(),
+            batch: Batch::default(),
         }
     }
 
@@ -248,15 +170,15 @@ impl Running {
             let awaits_routes = self.gate.is_behind() && self.has_held_frames();
             if !self.has_unfinished_methods()
                 && !awaits_routes
-                && let Some(error) = self.left.take()
+                && let Some(error) = self.hangup.take_error()
             {
                 return Err(error.into());
             }
 
             // Back-pressure in both directions: stop reading for lack of memory, and stop producing for a slow reader.
             self.throttle()?;
-            if !self.active && self.awaits_hangup() {
-                self.active = true;
+            if !self.ticker.is_active() && self.awaits_hangup() {
+                self.ticker.note_activity();
                 armed = self.arm(timer.as_mut(), armed);
             }
             self.events.pause_for_output(self.framed.transport.output.len(), HIGH_WATER);
@@ -265,7 +187,7 @@ impl Running {
             tokio::select! {
                 wake = self.framed.wait() => match wake {
                     Ok(Wake::Received) => {
-                        self.waiting = true;
+                        self.ticker.keep_running();
                         self.check_access()?;
                         self.received()?;
                     }
@@ -288,7 +210,7 @@ impl Running {
                     self.end_faulty()?;
                     self.resume()?;
                 }
-                Some(done) = self.operations.next(), if may_reply && !self.operations.is_empty() => {
+                Some(done) = self.operations.next_done(), if may_reply && !self.operations.is_empty() => {
                     self.done(done)?;
                     self.end_batch()?;
                     self.resume()?;
@@ -307,14 +229,7 @@ impl Running {
 
     /// Sets the timer to the next deadline, unless the timer is already set to an earlier one.
     fn arm(&self, timer: Pin<&mut Sleep>, armed: Option<Instant>) -> Option<Instant> {
-        let pause = match (self.active, self.waiting) {
-            (true, _) => TICK,
-            (false, true) => self.pause,
-            // An idle connection without heartbeats sleeps until something else wakes it.
-            (false, false) => IDLE,
-        };
-
-        let next = Instant::now() + pause;
+        let next = Instant::now() + self.ticker.interval();
         let close_at = self.deferred_close.as_ref().map(|close| close.deadline);
         let due = [self.framed.heartbeat.deadline(), close_at, self.registration.access_expiry()]
             .into_iter()
@@ -334,24 +249,22 @@ impl Running {
             return self.connection_frame(frame);
         }
         let number = frame.channel;
-        if !self.parked.is_empty()
-            && let Some(frames) = self.parked.get_mut(&number)
-        {
-            frames.push_back(busy::detach(frame, &mut self.backlog));
+        if self.backlog.is_parked(number) {
+            self.backlog.keep_parked_frame(frame);
             return Ok(());
         }
-        let channel = match self.channels.get_mut(&number) {
+        let channel = match self.channels.slot_mut(number) {
             Some(Slot::Open(channel)) => channel,
             Some(Slot::Busy(busy)) => {
-                busy.keep_frame(frame, &mut self.backlog);
+                self.backlog.keep_frame(busy, frame);
                 return Ok(());
             }
             Some(Slot::Closing) => return self.closing(frame),
             None => return self.unopened(frame),
         };
 
-        prepare(number, &mut self.touched, &mut self.arena);
-        let step = channel.frame(frame, &self.context, &mut self.arena, &mut self.framed.transport.output);
+        let arena = self.batch.prepare(number);
+        let step = channel.frame(frame, &self.context, arena, &mut self.framed.transport.output);
         let is_saturated = channel.is_saturated();
         self.handled(number, step, is_saturated)
     }
@@ -363,11 +276,11 @@ impl Running {
             return Ok(false);
         }
         let Some(number) = frames.next_channel() else { return Ok(false) };
-        let Some(Slot::Open(channel)) = self.channels.get_mut(&number) else { return Ok(false) };
+        let Some(channel) = self.channels.get_mut(number) else { return Ok(false) };
         let Some(publish) = frames.next_publish() else { return Ok(false) };
-        prepare(number, &mut self.touched, &mut self.arena);
+        let arena = self.batch.prepare(number);
         self.framed.transport.count_frame();
-        let published = channel.publish_whole(publish, &self.context, &mut self.arena);
+        let published = channel.publish_whole(publish, &self.context, arena);
         let step = published.map(|()| Step::Done).map_err(|error| error.in_method(BasicPublish::IDS));
         let is_saturated = channel.is_saturated();
         self.handled(number, step, is_saturated).map(|()| true)
@@ -376,9 +289,11 @@ impl Running {
     /// Acts on the result of a frame that an open channel has handled. A saturated channel ends the batch early.
     #[inline]
     fn handled(&mut self, number: u16, step: Result<Step, ProtocolError>, is_saturated: bool) -> Result<(), End> {
-        self.active = true;
+        self.ticker.note_activity();
         match step {
-            Ok(Step::Done) if is_saturated && !self.holding && self.left.is_none() => self.end_batch(),
+            Ok(Step::Done) if is_saturated && !self.back_pressure.is_holding() && !self.hangup.has_input_ended() => {
+                self.end_batch()
+            }
             Ok(Step::Done) => Ok(()),
             step => self.step(number, step),
         }
@@ -388,7 +303,7 @@ impl Running {
         match step {
             Ok(Step::Done) => Ok(()),
             Ok(Step::Park) => {
-                self.parked.entry(number).or_default();
+                self.backlog.park(number);
                 Ok(())
             }
             Ok(Step::Slow(method)) => self.begin(number, method),
@@ -402,9 +317,9 @@ impl Running {
 
     /// Closes the channels for which an event or a tick has failed.
     fn end_faulty(&mut self) -> Result<(), End> {
-        while let Some((number, error)) = self.faulty.pop() {
+        while let Some((number, error)) = self.batch.pop_failure() {
             // The first error closes a channel, and further ones find it closed.
-            if matches!(self.channels.get(&number), Some(Slot::Open(_))) {
+            if self.channels.get(number).is_some() {
                 self.fault(number, error)?;
             }
         }
@@ -449,7 +364,7 @@ impl Running {
 
     fn open_channel(&mut self, number: u16, open: ChannelOpen) -> Result<(), End> {
         let limit = usize::from(self.channel_max);
-        if limit != 0 && self.channels.len() >= limit {
+        if limit != 0 && self.channels.count() >= limit {
             let text = format!("number of channels opened ({limit}) has reached the negotiated channel_max ({limit})");
             let error = ProtocolError::new(ReplyCode::NotAllowed, text);
             return Err(error.in_method(ChannelOpen::IDS).into());
@@ -467,14 +382,13 @@ impl Running {
         }
 
         let budget = self.context.broker.sessions().budget();
-        if let Err(error) = budget.check_room_beyond_allowance("a channel", self.channels.len()) {
+        if let Err(error) = budget.check_room_beyond_allowance("a channel", self.channels.count()) {
             let error = ProtocolError::new(ReplyCode::ResourceError, error.to_string()).on_connection();
             return Err(error.in_method(ChannelOpen::IDS).into());
         }
 
         let channel = Channel::open(number, &self.context, self.sender.clone(), self.registration.connection());
-        self.sessions.insert(channel.session_id(), number);
-        self.channels.insert(number, Slot::Open(Box::new(channel)));
+        self.channels.open(number, channel);
 
         // A user's limit counts the channels of all nodes, so checking it is a slow method.
         if self.context.broker.limits_channels_of(&self.context.caller.user.name) {
@@ -488,9 +402,7 @@ impl Running {
     fn closing(&mut self, frame: Frame) -> Result<(), End> {
         if frame.kind == FrameKind::Method {
             match method_ids(&frame.payload) {
-                Some(ChannelCloseOk::IDS) => {
-                    self.channels.remove(&frame.channel);
-                }
+                Some(ChannelCloseOk::IDS) => self.channels.free(frame.channel),
                 Some(ChannelClose::IDS) => {
                     ChannelCloseOk::default().write_frame(frame.channel, self.framed.transport.output.buffer());
                 }
@@ -523,19 +435,14 @@ impl Running {
 
     /// Sends what the batch gathered: requests to queues, confirms and frames to the client.
     fn end_batch(&mut self) -> Result<(), End> {
-        for number in self.touched.drain(..) {
-            if let Some(Slot::Open(channel)) = self.channels.get_mut(&number) {
-                channel.end_batch(&self.context, &mut self.framed.transport.output);
-                if channel.incomplete_bytes() > 0 && !self.assembling.contains(&number) {
-                    self.assembling.push(number);
-                }
-                match channel.is_blocked() {
-                    true => self.blocking.insert(number),
-                    false => self.blocking.remove(&number),
-                };
+        for number in self.batch.drain_touched() {
+            let Some(channel) = self.channels.get_mut(number) else { continue };
+            channel.end_batch(&self.context, &mut self.framed.transport.output);
+            self.back_pressure.set_channel(number, channel.is_blocked());
+            if channel.incomplete_bytes() > 0 {
+                self.channels.note_assembling(number);
             }
         }
-        self.update_holding();
         self.framed.try_flush()?;
         Ok(())
     }
@@ -544,55 +451,30 @@ impl Running {
         self.framed.beat(Instant::now())?;
         self.check_access()?;
 
-        let quiet = !self.active;
-        self.active = false;
-        self.waiting = !quiet;
-        for (number, slot) in &mut self.channels {
-            if let Slot::Open(channel) = slot
-                && channel.needs_tick()
-            {
-                // The channel joins the batch even if it awaits nothing more, since a timeout may have resolved
-                // publishes.
-                if let Err(error) = channel.tick(&self.context, &mut self.framed.transport.output, &mut self.outputs) {
-                    self.faulty.push((*number, error));
-                }
-                self.active |= channel.is_waiting();
-                self.waiting = true;
-                self.touched.push(*number);
+        let quiet = self.ticker.begin_tick();
+        for (number, channel) in self.channels.iter_mut().filter(|(_, channel)| channel.needs_tick()) {
+            // The channel joins the batch even if it awaits nothing more, since a timeout may have resolved publishes.
+            if let Err(error) = channel.tick(&self.context, &mut self.framed.transport.output, self.batch.outputs()) {
+                self.batch.fail(number, error);
             }
+            if channel.is_waiting() {
+                self.ticker.note_activity();
+            }
+            self.ticker.keep_running();
+            self.batch.append(number);
         }
 
         self.check_hangup()?;
 
-        // A quiet connection wakes less and less often, and gives its buffers back.
-        self.pause = match quiet {
-            true => (self.pause * 2).min(LONGEST_TICK),
-            false => TICK,
-        };
+        // A quiet connection gives its buffers back.
         if quiet {
             self.framed.transport.shrink();
-            self.arena = BytesMut::new();
-            self.outputs = Vec::new();
+            self.batch.shrink();
         }
 
         self.end_batch()?;
-        for slot in self.channels.values_mut() {
-            if let Slot::Open(channel) = slot {
-                channel.update_listing();
-            }
-        }
+        self.channels.iter_mut().for_each(|(_, channel)| channel.update_listing());
         Ok(())
-    }
-}
-
-/// Adds a channel to the batch, and makes room for the heads of its messages.
-#[inline]
-fn prepare(number: u16, touched: &mut Vec<u16>, arena: &mut BytesMut) {
-    if touched.last() != Some(&number) && !touched.contains(&number) {
-        touched.push(number);
-    }
-    if arena.capacity() == 0 {
-        arena.reserve(ARENA);
     }
 }
 

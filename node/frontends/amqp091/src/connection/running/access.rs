@@ -6,9 +6,9 @@ use warren_broker::BrokerError;
 use warren_broker::access::Revoked;
 use warren_proto::amqp091::{ConnectionUpdateSecret, ConnectionUpdateSecretOk, ProtocolError, ReplyCode};
 
-use super::busy::Done;
 use super::close::forced;
-use super::{End, Running, Slot};
+use super::state::Slot;
+use super::{End, Running};
 use crate::channel::Step;
 use crate::errors::from_broker;
 
@@ -23,7 +23,7 @@ impl Running {
         if !changed {
             return Ok(());
         }
-        for number in self.channels.keys().copied().collect::<Vec<_>>() {
+        for number in self.channels.numbers().collect::<Vec<_>>() {
             self.revoke(number)?;
         }
         self.end_batch()
@@ -31,25 +31,23 @@ impl Running {
 
     /// The step for a channel whose publish has to wait for an authorisation backend.
     pub(super) fn undecided_step(&self, number: u16) -> Option<Step> {
-        let Some(Slot::Open(channel)) = self.channels.get(&number) else { return None };
-        channel.undecided_step()
+        self.channels.get(number)?.undecided_step()
     }
 
     /// Starts `connection.update-secret`, which may have to wait for the provider's keys.
     pub(super) fn update_secret(&mut self, update: ConnectionUpdateSecret) -> Result<(), End> {
         self.end_batch()?;
-        self.updates_secret = true;
 
         let context = Arc::clone(&self.context);
-        self.operations.push(Box::pin(async move {
+        self.operations.start_secret_update(async move {
             let caller = &context.caller;
-            Done::secret(context.broker.access().update_secret(&caller.user, &update.new_secret, &caller.vhost).await)
-        }));
+            context.broker.access().update_secret(&caller.user, &update.new_secret, &caller.vhost).await
+        });
         Ok(())
     }
 
     pub(super) fn secret_updated(&mut self, updated: Result<(), BrokerError>) -> Result<(), End> {
-        self.updates_secret = false;
+        self.operations.end_secret_update();
         updated.map_err(|error| from_broker(error).in_method(ConnectionUpdateSecret::IDS))?;
         self.framed.send(0, &ConnectionUpdateSecretOk::default().into());
         self.check_access()
@@ -57,15 +55,15 @@ impl Running {
 
     /// Cancels a channel's consumers that have lost their read permission.
     pub(super) fn revoke(&mut self, number: u16) -> Result<(), End> {
-        match self.channels.get_mut(&number) {
+        match self.channels.slot_mut(number) {
             Some(Slot::Open(channel)) => {
-                self.active = true;
-                self.touched.push(number);
+                self.ticker.note_activity();
+                self.batch.append(number);
                 if let Err(error) = channel.revoke_consumers(&self.context, &mut self.framed.transport.output) {
                     return self.fault(number, error);
                 }
             }
-            Some(Slot::Busy(busy)) => busy.recheck = true,
+            Some(Slot::Busy(busy)) => busy.request_recheck(),
             Some(Slot::Closing) | None => {}
         }
         Ok(())

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use tokio::time::timeout;
 use warren_broker::CloseReason;
 use warren_connection::{close_text, log_client};
 use warren_proto::amqp091::{ConnectionClose, ConnectionCloseOk, Frame, ProtocolError, ReplyCode};
 
-use super::{End, Running, Slot, method_of};
+use super::state::Slot;
+use super::{End, Running, method_of};
 use crate::channel::{Channel, TEARDOWN_TIMEOUT};
 use crate::connection::close_method;
 use crate::connection::framed_socket::{FramedError, FramedSocket};
@@ -74,10 +74,9 @@ impl Running {
     /// Ends the connection if a drain or a stop has asked for that, and no commit or publish is worth waiting for.
     pub(super) fn check_deferred_close(&self) -> Result<(), End> {
         let Some(close) = &self.deferred_close else { return Ok(()) };
-        let is_committing =
-            |number| matches!(self.channels.get(number), Some(Slot::Open(channel)) if channel.is_committing());
+        let is_committing = |number| self.channels.get(number).is_some_and(Channel::is_committing);
         // The client may have closed in order behind a publish that waits for its permission check.
-        let is_unfinished = self.parked.keys().any(is_committing) || self.channels.values().any(Slot::awaits_backend);
+        let is_unfinished = self.backlog.parked().any(is_committing) || self.channels.slots().any(Slot::awaits_backend);
         if close.is_due(is_unfinished) { Err(forced(&close.reason).into()) } else { Ok(()) }
     }
 
@@ -90,12 +89,7 @@ impl Running {
 
     /// Ends all sessions and what belonged to the connection.
     fn end_sessions(&mut self) -> impl Future<Output = ()> + use<> {
-        self.sessions.clear();
-        let channels = self.channels.drain().filter_map(|(_, slot)| match slot {
-            Slot::Open(channel) => Some(*channel),
-            Slot::Busy(_) | Slot::Closing => None,
-        });
-        let mut ended: Vec<_> = channels.map(Channel::close).collect();
+        let mut ended: Vec<_> = self.channels.drain().map(Channel::close).collect();
 
         // Dropping the slots has aborted the operations, so they give their channels back at once.
         let mut operations = std::mem::take(&mut self.operations);
@@ -103,7 +97,7 @@ impl Running {
 
         async move {
             let all = async {
-                while let Some(done) = operations.next().await {
+                while let Some(done) = operations.next_done().await {
                     ended.extend(done.into_channel().map(Channel::close));
                 }
                 for session in ended {

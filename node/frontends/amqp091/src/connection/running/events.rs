@@ -2,10 +2,10 @@
 
 use warren_broker::SessionEvent;
 use warren_connection::DeferredClose;
-use warren_proto::ids::SessionRef;
 
 use super::close::forced;
-use super::{End, FLUSH_AT, Running, Slot};
+use super::state::Slot;
+use super::{End, FLUSH_AT, Running};
 
 /// Events taken in one batch at most, so that reading is not starved.
 const EVENTS_PER_BATCH: usize = 256;
@@ -14,34 +14,32 @@ impl Running {
     pub(super) fn event(&mut self, event: SessionEvent) -> Result<(), End> {
         match event {
             SessionEvent::Queue(to) => {
-                let known = self.sessions.get(&to.session).copied();
-                let number = known.or_else(|| self.adopt(to.session));
+                let known = self.channels.number_of(to.session);
+                let number = known.or_else(|| self.channels.adopt(to.session));
                 let Some(number) = number else { return Ok(()) };
-                let channel = match self.channels.get_mut(&number) {
+                let channel = match self.channels.slot_mut(number) {
                     Some(Slot::Open(channel)) => channel,
                     Some(Slot::Busy(busy)) => {
-                        busy.keep_event(to, &mut self.bodies);
+                        self.backlog.keep_event(busy, to);
                         return Ok(());
                     }
                     Some(Slot::Closing) | None => return Ok(()),
                 };
 
-                if !self.touched.contains(&number) {
-                    self.touched.push(number);
-                }
-                self.active = true;
+                self.batch.touch(number);
+                self.ticker.note_activity();
                 if let Err(error) =
-                    self.framed.write_deliveries(|out| channel.event(to, &self.context, out, &mut self.outputs))
+                    self.framed.write_deliveries(|out| channel.event(to, &self.context, out, self.batch.outputs()))
                 {
-                    self.faulty.push((number, error));
+                    self.batch.fail(number, error);
                 }
                 Ok(())
             }
 
             SessionEvent::Missed { session, group } => {
-                self.active = true;
-                let number = self.sessions.get(&session);
-                match number.and_then(|number| self.channels.get_mut(number)) {
+                self.ticker.note_activity();
+                let number = self.channels.number_of(session);
+                match number.and_then(|number| self.channels.slot_mut(number)) {
                     Some(Slot::Open(channel)) => channel.missed(group),
                     Some(Slot::Busy(busy)) => busy.missed(group),
                     Some(Slot::Closing) | None => {}
@@ -50,8 +48,8 @@ impl Running {
             }
 
             SessionEvent::NodeUp(node) => {
-                self.active = true;
-                for slot in self.channels.values_mut() {
+                self.ticker.note_activity();
+                for slot in self.channels.slots_mut() {
                     match slot {
                         Slot::Open(channel) => channel.node_up(node),
                         Slot::Busy(busy) => busy.node_up(node),
@@ -66,16 +64,6 @@ impl Running {
             }
             SessionEvent::Close(reason) => Err(End::Error(forced(&reason))),
         }
-    }
-
-    /// Finds the channel of an identity that a session took on later, and remembers it.
-    fn adopt(&mut self, session: SessionRef) -> Option<u16> {
-        let number = self.channels.iter().find_map(|(number, slot)| match slot {
-            Slot::Open(channel) if channel.owns(session) => Some(*number),
-            Slot::Open(_) | Slot::Busy(_) | Slot::Closing => None,
-        })?;
-        self.sessions.insert(session, number);
-        Some(number)
     }
 
     /// Adds the events that are ready to the batch, until there is enough output to write.

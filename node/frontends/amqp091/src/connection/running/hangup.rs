@@ -11,14 +11,15 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use warren_proto::amqp091::{ChannelClose, Frame, FrameKind, Method};
 
-use super::{End, FramedError, Running, Slot, method_of};
+use super::state::Slot;
+use super::{End, FramedError, Running, method_of};
 
 impl Running {
     /// Whether the timer has to look for a hangup. A blocked connection notices one by itself, and ends at once.
     pub(super) fn awaits_hangup(&self) -> bool {
-        self.gate.reason().is_some_and(|reason| !reason.blocks() || self.left.is_some())
-            && !self.has_released
-            && self.channels.values().any(|slot| matches!(slot, Slot::Open(channel) if channel.is_consuming()))
+        self.gate.reason().is_some_and(|reason| !reason.blocks() || self.hangup.has_input_ended())
+            && !self.hangup.has_released_consumers()
+            && self.channels.slots().any(|slot| matches!(slot, Slot::Open(channel) if channel.is_consuming()))
     }
 
     pub(super) fn check_hangup(&mut self) -> Result<(), End> {
@@ -28,48 +29,46 @@ impl Running {
         self.context.departure.announce();
 
         // Input that is still unread could settle any delivery.
-        let is_complete = self.left.is_some() || self.framed.transport.read_rest();
+        let is_complete = self.hangup.has_input_ended() || self.framed.transport.read_rest();
         let settled = self.last_settled_tags();
         let mut all_released = true;
-        for (number, slot) in &mut self.channels {
-            if let Slot::Open(channel) = slot {
-                let last_kept = if is_complete { settled.get(number).copied().unwrap_or(0) } else { u64::MAX };
-                all_released &= channel.release_consumers(last_kept);
-            }
+        for (number, channel) in self.channels.iter_mut() {
+            let last_kept = if is_complete { settled.get(&number).copied().unwrap_or(0) } else { u64::MAX };
+            all_released &= channel.release_consumers(last_kept);
         }
 
         // A successor waits for this connection to end, so the rest of the input must not wait for a slow queue.
         if is_complete && !all_released {
             self.gate.admit_rest();
-            if self.left.is_none() {
+            if !self.hangup.has_input_ended() {
                 self.end_input(FramedError::Eof);
             }
         }
 
         // A busy channel gets its turn at a later tick.
-        self.has_released = self.operations.is_empty();
+        if self.operations.is_empty() {
+            self.hangup.note_consumers_released();
+        }
         self.received()
     }
 
     /// Notes that the socket has ended. The input that is in memory then no longer waits for the queues' back-pressure.
     pub(super) fn end_input(&mut self, error: FramedError) {
         self.framed.end();
-        self.left = Some(error);
+        self.hangup.end_input(error);
         self.context.departure.announce();
-        self.update_holding();
+        self.back_pressure.ignore_queues();
 
         let only_ends = |frame: Frame| frame.channel == 0 || method_of(&frame) == Some(ChannelClose::IDS);
-        if self.backlog == 0 && self.unhandled_frames().all(only_ends) {
+        if self.backlog.frame_bytes() == 0 && self.unhandled_frames().all(only_ends) {
             self.context.abandonment.announce();
         }
     }
 
     /// The frames that have been read and not handled, except those that wait for busy channels.
     fn unhandled_frames(&self) -> impl Iterator<Item = Frame> {
-        let waiting = self.parked.values().chain(self.late.iter().map(|late| &late.frames)).flatten().cloned();
-        let held = self.held.clone().into_iter().flat_map(|(first, rest)| std::iter::once(first).chain(rest.flatten()));
         let unparsed = self.framed.limits().frames(Bytes::copy_from_slice(self.framed.unread())).flatten();
-        waiting.chain(held).chain(unparsed)
+        self.backlog.frames().cloned().chain(self.held.iter()).chain(unparsed)
     }
 
     /// For each open channel, the highest delivery tag that an unhandled frame settles.

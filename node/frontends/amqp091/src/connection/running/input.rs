@@ -4,7 +4,7 @@ use warren_broker::alarms::Resource;
 use warren_connection::Blocking;
 use warren_proto::amqp091::{BasicPublish, ConnectionClose, ConnectionUnblocked, Frame, FrameKind, Frames, TxCommit};
 
-use super::{End, FLUSH_AT, Running, Slot, method_of};
+use super::{End, FLUSH_AT, Running, method_of};
 use crate::connection::blocked;
 
 impl Running {
@@ -14,12 +14,11 @@ impl Running {
             return Ok(());
         }
         self.refresh_blockers();
-        while self.held.is_none()
-            && self.late.is_empty()
+        while !self.has_held_frames()
             && let Some(bytes) = self.framed.take_frames()
         {
             self.gate.arm();
-            self.batch_bytes = bytes.len();
+            self.held.begin_buffer(bytes.len());
             let frames = self.framed.limits().frames(bytes);
             self.frames(frames)?;
         }
@@ -29,7 +28,7 @@ impl Running {
     /// Goes on with frames that came late or were held, if nothing holds them any more.
     pub(super) fn resume(&mut self) -> Result<(), End> {
         self.poll_parked()?;
-        if self.held.is_none() && self.late.is_empty() {
+        if !self.has_held_frames() {
             return Ok(());
         }
 
@@ -42,11 +41,11 @@ impl Running {
 
     /// Goes on with the held frames, in the batch that is open.
     pub(super) fn resume_held(&mut self) -> Result<(), End> {
-        if !self.late.is_empty() {
+        if self.backlog.has_late() {
             return Ok(());
         }
 
-        if self.held.is_none() {
+        if self.held.is_empty() {
             self.received()?;
         }
         while let Some((first, rest)) = self.held.take() {
@@ -56,7 +55,7 @@ impl Running {
             }
             self.frame(first)?;
             self.frames(rest)?;
-            if self.held.is_none() {
+            if self.held.is_empty() {
                 self.received()?;
             }
         }
@@ -67,7 +66,7 @@ impl Running {
     pub(super) fn may_hold(&self) -> bool {
         self.framed.is_full()
             || self.framed.transport.must_yield()
-            || self.holding
+            || self.back_pressure.is_holding()
             || self.gate.is_behind()
             || self.gate.checks_routes()
             || self.has_unfinished_methods()
@@ -76,7 +75,7 @@ impl Running {
     pub(super) fn must_hold(&mut self, frame: &Frame) -> bool {
         self.framed.is_full()
             || self.framed.transport.must_yield()
-            || (self.holding && self.is_held_part(frame))
+            || (self.back_pressure.is_holding() && self.is_held_part(frame))
             || (self.gate.is_behind() && is_publish(frame))
             || (self.has_unfinished_methods() && self.must_wait(frame))
             || (self.deferred_close.is_some() && method_of(frame) == Some(TxCommit::IDS))
@@ -86,14 +85,15 @@ impl Running {
     /// Whether a frame has to wait while publishes are held. A message that has begun may finish, since that frees its
     /// memory, but not during a disk alarm: the alarm leaves no space for unfinished messages.
     fn is_held_part(&self, frame: &Frame) -> bool {
-        is_publish(frame) || (frame.kind == FrameKind::Body && self.blockers.alarms.contains(Resource::Disk))
+        is_publish(frame)
+            || (frame.kind == FrameKind::Body && self.back_pressure.blockers().alarms.contains(Resource::Disk))
     }
 
     /// Whether the node has room for the publish that a content header continues. If not, the body stays in the input.
     fn admits(&mut self, header: &Frame) -> bool {
         if self.gate.checks_routes()
             && !self.gate.awaits_room()
-            && let Some(Slot::Open(channel)) = self.channels.get_mut(&header.channel)
+            && let Some(channel) = self.channels.get_mut(header.channel)
             && let Some(route) = channel.route_of_header(header)
         {
             self.gate.admit(&route);
@@ -107,35 +107,28 @@ impl Running {
             self.context.departure.announce();
         }
         self.block_if_alarmed(&first);
-        self.held = Some((first, rest));
+        self.held.hold(first, rest);
     }
 
     /// Blocks the connection if the held frame is a publish during an alarm or at the quota.
     pub(super) fn block_if_alarmed(&mut self, held: &Frame) {
-        if !self.blockers.is_empty() && !self.blocked && self.is_held_part(held) {
-            self.blocked = true;
+        if self.is_held_part(held) && self.back_pressure.block() {
             self.framed.pause(true);
             if self.blocked_notify {
-                self.framed.send(0, &blocked::notice(self.blockers, &self.context.caller.vhost).into());
+                let notice = blocked::notice(self.back_pressure.blockers(), &self.context.caller.vhost);
+                self.framed.send(0, &notice.into());
             }
         }
     }
 
     /// Asks the gate, and unblocks the connection once it is open.
     fn refresh_blockers(&mut self) {
-        let blockers = self.gate.blockers();
-        if blockers == self.blockers {
-            return;
-        }
-
-        self.blockers = blockers;
-        if blockers.is_empty() && std::mem::take(&mut self.blocked) {
+        if self.back_pressure.set_blockers(self.gate.blockers()) {
             self.framed.pause(false);
             if self.blocked_notify {
                 self.framed.send(0, &ConnectionUnblocked::default().into());
             }
         }
-        self.update_holding();
     }
 
     /// Handles frames as one batch, up to the first that must be held.
@@ -172,21 +165,14 @@ impl Running {
         Ok(())
     }
 
-    /// Works out whether publishes are held back by an alarm, a quota or a queue.
-    pub(super) fn update_holding(&mut self) {
-        // Ignore the queues' back-pressure once the client has left: it sends nothing more, and the rest of its input
-        // is in memory already.
-        self.holding = !self.blockers.is_empty() || (!self.blocking.is_empty() && self.left.is_none());
-    }
-
     /// Whether frames have been taken from the input and cannot be handled yet.
     pub(super) fn has_held_frames(&self) -> bool {
-        self.held.is_some() || !self.late.is_empty()
+        !self.held.is_empty() || self.backlog.has_late()
     }
 
     /// Alarms and quotas concern the connection once they have stopped one of its publishes.
     pub(super) fn blocking(&self) -> Blocking {
-        if self.blocked { Blocking::All } else { Blocking::Exempt }
+        if self.back_pressure.is_blocked() { Blocking::All } else { Blocking::Exempt }
     }
 }
 

@@ -4,7 +4,7 @@ use warren_broker::intake::{Held, LARGE};
 use warren_connection::Demand;
 use warren_proto::amqp091::{BasicPublish, ProtocolError, ReplyCode};
 
-use super::{End, Running, Slot};
+use super::{End, Running};
 
 impl Running {
     /// Stops reading while the virtual host has no room for more of this connection's messages.
@@ -17,16 +17,14 @@ impl Running {
         self.framed.parsing = parsing;
         let budget = self.context.broker.sessions().budget();
         // Reads are large only while nothing is likely to be held.
-        self.framed.allow_large_reads(parsing && self.blockers.is_empty() && !budget.publishes.is_spent());
+        self.framed
+            .allow_large_reads(parsing && self.back_pressure.blockers().is_empty() && !budget.publishes.is_spent());
 
         // Stop reading a large message that is bound for a paused queue. The rest of it then stays with the client, and
         // takes no intake memory from other publishers.
         let is_for_paused_queue = held.incomplete > LARGE
             && budget.intake.has_paused()
-            && self.assembling.iter().any(|number| {
-                let Some(Slot::Open(channel)) = self.channels.get_mut(number) else { return false };
-                channel.is_publishing_to_paused_queue(&self.context)
-            });
+            && self.channels.any_assembling(|channel| channel.is_publishing_to_paused_queue(&self.context));
         if is_for_paused_queue {
             self.framed.transport.pause_input(held);
         }
@@ -41,7 +39,7 @@ impl Running {
         let demand = Demand {
             blocking: self.blocking(),
             needs_routes: !parsing,
-            awaits_queues: is_for_paused_queue || !self.blocking.is_empty(),
+            awaits_queues: is_for_paused_queue || self.back_pressure.awaits_queues(),
             awaits_client: self.framed.is_full(),
             takes_input: parsing && !throttled,
         };
@@ -49,16 +47,10 @@ impl Running {
         Ok(())
     }
 
-    /// What the connection holds besides its input. Channels that hold nothing any more leave their list.
+    /// What the connection holds besides its input.
     fn count_held(&mut self) -> Held {
-        let buffers = self.backlog + if self.held.is_some() { self.batch_bytes } else { 0 };
-        let mut held = Held { buffers, ..Held::default() };
-        self.assembling.retain(|number| {
-            let Some(Slot::Open(channel)) = self.channels.get(number) else { return false };
-            held.incomplete += channel.incomplete_bytes();
-            channel.incomplete_bytes() > 0
-        });
-        held
+        let buffers = self.backlog.frame_bytes() + self.held.bytes();
+        Held { buffers, incomplete: self.channels.count_incomplete() }
     }
 
     /// The channels of one connection cannot take turns, so they could wait for each other's memory for ever. Closing
@@ -67,7 +59,7 @@ impl Running {
         let bodies = held.incomplete;
         if bodies as u64 > self.context.settings.max_message_size
             && self.framed.transport.is_overdrawn()
-            && let Some(newest) = self.assembling.pop()
+            && let Some(newest) = self.channels.pop_assembling()
         {
             let text =
                 format!("no memory for {bodies} bytes of incomplete messages; publish on fewer channels at once");
