@@ -22,14 +22,15 @@ const MAX_WINDOWS: usize = 1024;
 /// Recent windows beyond one for each unsettled delivery. A classic queue that crashes forgets its last settlements.
 const SPARE_WINDOWS: usize = 64;
 
+/// Which of [`WINDOW`] consecutive sequence numbers of one origin were sent.
 #[derive(Debug, Clone, Copy)]
-struct Window {
+struct SequenceWindow {
     last: Identity,
     /// Bit n stands for the sequence number n below the last.
     bits: u128,
 }
 
-impl Window {
+impl SequenceWindow {
     /// Returns whether it was there already. The window slides up to a later number, and ignores one that is too old.
     fn insert(&mut self, sequence: u64) -> bool {
         let shifted = |bits: u128, by: u64| bits.unbounded_shl(u32::try_from(by).unwrap_or(u32::MAX));
@@ -47,16 +48,16 @@ impl Window {
 #[derive(Debug, Default)]
 pub struct Sent {
     /// One for each origin.
-    newest: VecDeque<Window>,
+    newest: VecDeque<SequenceWindow>,
     /// These begin at multiples of [`WINDOW`], and never slide.
-    recent: VecDeque<Window>,
+    recent: VecDeque<SequenceWindow>,
 }
 
 impl Sent {
     /// Returns whether the message was sent before. Its queue has up to `prefetch` unsettled deliveries.
     pub fn insert(&mut self, identity: Identity, prefetch: u16) -> bool {
-        let record = |list: &mut VecDeque<Window>, at: Option<usize>, last: Identity, limit: usize| {
-            let mut window = at.and_then(|at| list.remove(at)).unwrap_or(Window { last, bits: 0 });
+        let record = |list: &mut VecDeque<SequenceWindow>, at: Option<usize>, last: Identity, limit: usize| {
+            let mut window = at.and_then(|at| list.remove(at)).unwrap_or(SequenceWindow { last, bits: 0 });
             let known = window.insert(identity.sequence);
             if at.is_none() && list.len() >= limit {
                 list.pop_front();
@@ -88,7 +89,7 @@ impl Sent {
         let mut windows = Vec::new();
         for _ in 0..bytes.try_get_u16().ok()? {
             let last = Identity { origin: bytes.try_get_u64().ok()?, sequence: bytes.try_get_u64().ok()? };
-            windows.push(Window { last, bits: bytes.try_get_u128().ok()? });
+            windows.push(SequenceWindow { last, bits: bytes.try_get_u128().ok()? });
         }
 
         let mut sent = Sent::default();

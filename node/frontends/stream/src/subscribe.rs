@@ -17,7 +17,7 @@ use warren_proto::stream::{ChunkFilter, Code, FrameWriter, OffsetSpec, Propertie
 use crate::connection::Connection;
 use crate::context::{Context, MAX_REFERENCE, code};
 use crate::registration::Registration;
-use crate::subscription::{Event, Notice, Room, Subscription, WINDOW_BYTES};
+use crate::subscription::{ChunkPermit, Event, Notice, Subscription, WINDOW_BYTES};
 
 /// A subscription. Dropping it ends the task.
 pub struct Handle {
@@ -56,7 +56,7 @@ pub struct Subscriptions {
     last_serial: u32,
     window: Arc<Semaphore>,
     /// Of the chunks in the output, oldest first, and their bytes.
-    unwritten: VecDeque<Room>,
+    unwritten: VecDeque<ChunkPermit>,
     unwritten_bytes: usize,
     notify: mpsc::Sender<Notice>,
 }

@@ -14,13 +14,13 @@ use warren_proto::stream::{Chunk, ChunkFilter, Code, OffsetSpec};
 use crate::registration::Registration;
 
 /// A client that does not reply to `ConsumerUpdate` for so long loses its subscription, so that its group goes on.
-const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
+const UPDATE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Bytes of chunks that one connection has yet to write, unless a single one is larger. While the node's budget is
 /// spent it has one chunk.
 pub const WINDOW_BYTES: usize = 2 << 20;
 
 /// A chunk's place in its connection's window and in the node's budget.
-pub struct Room {
+pub struct ChunkPermit {
     _window: OwnedSemaphorePermit,
     pub charge: Charge,
 }
@@ -34,7 +34,7 @@ pub struct Notice {
 
 pub enum Event {
     Subscribed { correlation: u32, code: Code },
-    Chunk { chunk: Chunk, committed: u64, room: Room },
+    Chunk { chunk: Chunk, committed: u64, room: ChunkPermit },
     Update { active: bool, reply: oneshot::Sender<Option<OffsetSpec>> },
     Ended,
 }
@@ -134,7 +134,7 @@ impl Subscription {
                 };
                 let (credit, room, slot) = reader.wait_for(turn).await?;
                 let Some(chunk) = reader.pop() else { break };
-                let room = Room { _window: room, charge: self.budget.charge(chunk.stored().len()) };
+                let room = ChunkPermit { _window: room, charge: self.budget.charge(chunk.stored().len()) };
                 let event = Event::Chunk { committed: committed.max(chunk.first_offset()), chunk, room };
                 slot.send(Notice { id: self.id, serial: self.serial, event });
                 credit.forget();

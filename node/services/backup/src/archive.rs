@@ -16,7 +16,7 @@ use crate::format::manifest::{
 use crate::format::page::{CONCURRENT_PAGES, PAGE_BYTES, Page};
 use crate::format::pages::{Corruption, Reader, Summary};
 use crate::store::Store;
-use crate::window::{Slot, Window};
+use crate::window::{PageWindow, Slot};
 use crate::{Error, Progress, QueueName, Result};
 
 const READ_AHEAD_PAGES: usize = 2;
@@ -162,7 +162,7 @@ impl Archive {
         let name = &file.name;
         let path = directory.join(name);
         let mut reader = Reader::new(File::open(&path).map_err(at(&path))?, file.summary);
-        let window = &Window::default();
+        let window = &PageWindow::default();
         std::thread::scope(|scope| {
             // A second thread reads and checks the next pages while the caller works. It stops when the receiver is
             // dropped, which also frees the slots of the waiting pages.

@@ -22,7 +22,7 @@ use crate::format::manifest::{self, CHECKSUM, FORMAT_OBJECTS, MANIFEST, Manifest
 use crate::protocol::Operation;
 use crate::protocol::answers::CatalogPart;
 use crate::store::Store;
-use crate::window::Window;
+use crate::window::PageWindow;
 use crate::{Error, Link, Progress, Result, stored};
 
 /// What to back up, and how.
@@ -74,7 +74,7 @@ pub fn create_for(
         };
 
         let scans = OpenScans::new(link, progress);
-        let backup = Backup { link, writer, options, progress, scans, window: Window::default() };
+        let backup = Backup { link, writer, options, progress, scans, window: PageWindow::default() };
         backup.write(&mut manifest).inspect_err(|error| {
             // The deletion has a progress of its own, because a cancelled backup cleans up too.
             if error.is_store_unreachable() || stored::delete(store, &Progress::default()).is_err() {
@@ -94,7 +94,7 @@ struct Backup<'a> {
     options: &'a CreateOptions,
     progress: &'a Progress,
     scans: OpenScans<'a>,
-    window: Window,
+    window: PageWindow,
 }
 
 impl Backup<'_> {

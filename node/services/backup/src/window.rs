@@ -11,19 +11,20 @@ use crate::format::page::{CONCURRENT_PAGES, PAGE_BYTES};
 /// Room for as many ordinary pages as travel at a time.
 pub const WINDOW_BYTES: usize = CONCURRENT_PAGES * PAGE_BYTES;
 
+/// The bytes of the pages that are being read or written.
 #[derive(Default)]
-pub struct Window {
+pub struct PageWindow {
     bytes: Mutex<usize>,
     changed: Condvar,
 }
 
 /// The right to read one page, and that page's share of the window.
 pub struct Slot<'a> {
-    window: &'a Window,
+    window: &'a PageWindow,
     bytes: usize,
 }
 
-impl Window {
+impl PageWindow {
     /// Blocks until a page may be read. The slot fills the window until it is resized. The caller must hold no other
     /// slot.
     pub fn reserve(&self) -> Slot<'_> {

@@ -12,7 +12,7 @@ use crate::measure::{Latencies, Run};
 use crate::publication::Bodies;
 use crate::{Protocol, Uri, amqp10, stomp, stream};
 use drain::Drain;
-use window::Window;
+use window::ConfirmWindow;
 
 /// How often an idle producer looks whether the run is over.
 pub const IDLE: Duration = Duration::from_millis(50);
@@ -61,7 +61,7 @@ pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>
         plan: &plan,
         bodies: &bodies,
         run: &run,
-        window: Window::default(),
+        window: ConfirmWindow::default(),
         sent: 0,
         reported: 0,
         start: plan.first_due(start),
@@ -70,7 +70,7 @@ pub async fn produce(protocol: Protocol, plan: ProducerPlan, bodies: Arc<Bodies>
         latencies: Latencies::new(),
     };
     for uri in plan.uris.iter().cycle() {
-        producer.window = Window { first: 1, ..Window::default() };
+        producer.window = ConfirmWindow { first: 1, ..ConfirmWindow::default() };
         let result = match protocol {
             Protocol::Amqp091 => amqp091::session(uri, &mut producer).await,
             Protocol::Amqp10 => amqp10::producer::session(uri, &mut producer).await,
@@ -103,7 +103,7 @@ pub struct Producer<'a> {
     pub bodies: &'a Bodies,
     pub run: &'a Run,
     /// Of the current connection.
-    pub window: Window,
+    pub window: ConfirmWindow,
     /// Messages so far, which is the number of the next.
     pub sent: u64,
     /// How many of them are in the run's totals.

@@ -3,7 +3,7 @@
 use super::plan::Loss;
 use super::{Cutover, Step};
 use crate::error::Result;
-use crate::transfer::{Account, check_all};
+use crate::transfer::{TargetAccount, check_all};
 
 impl Cutover<'_, '_> {
     pub(super) fn lose(&mut self, line: String) {
@@ -12,7 +12,7 @@ impl Cutover<'_, '_> {
 
     /// Checks that the target has kept what the drain gave it. Returns a line for each queue that could not be asked.
     pub(super) fn audit(&mut self) -> Vec<String> {
-        self.state.drained.iter_mut().for_each(Account::resume);
+        self.state.drained.iter_mut().for_each(TargetAccount::resume);
         let unchecked = check_all(self.state.drained.iter_mut(), &mut self.target.amqp, Some(&self.target.api));
         self.target.amqp.disconnect();
         self.note_unverified();

@@ -20,7 +20,7 @@ use crate::definitions::Key;
 use crate::error::{Error, Result};
 use crate::file;
 use crate::http::{self, Flags};
-use crate::transfer::{Account, Nodes, SourceBacklog};
+use crate::transfer::{Nodes, SourceBacklog, TargetAccount};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -135,10 +135,10 @@ pub struct State {
     settled: Option<Settled>,
     /// What the drain has given the target's queues.
     #[serde(default)]
-    pub drained: Vec<Account>,
+    pub drained: Vec<TargetAccount>,
     /// The messages that an unfinished undo has moved back to the source's queues.
     #[serde(default)]
-    pub returned: Vec<Account>,
+    pub returned: Vec<TargetAccount>,
     #[serde(default)]
     pub losses: Vec<Loss>,
     /// The progress of each stream's copy, by `VHOST/NAME` as in an API path.

@@ -24,8 +24,9 @@ pub struct Moved {
     pub uncounted: u64,
 }
 
+/// The messages that one target queue was given, and how many of them it is known to have kept.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Account {
+pub struct TargetAccount {
     pub target: Name,
     /// The first source queue whose messages went to `target`.
     pub source: Name,
@@ -66,9 +67,9 @@ pub struct Account {
     expired: u64,
 }
 
-impl Account {
+impl TargetAccount {
     pub fn new(source: &Name, target: &Name) -> Self {
-        Account { source: source.clone(), target: target.clone(), ..Account::default() }
+        TargetAccount { source: source.clone(), target: target.clone(), ..TargetAccount::default() }
     }
 
     /// Whether a repeated run would find nothing to check in this account.
@@ -155,7 +156,7 @@ impl Account {
 
 /// Compares the open receipts with their queues. Returns a line for each queue that could not be asked.
 pub fn check_all<'a>(
-    accounts: impl Iterator<Item = &'a mut Account>,
+    accounts: impl Iterator<Item = &'a mut TargetAccount>,
     target: &mut Amqp,
     api: Option<&Api>,
 ) -> Vec<String> {

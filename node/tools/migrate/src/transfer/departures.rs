@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use warren_client::Ledger;
 
 use super::Transfer;
-use super::account::Account;
+use super::account::TargetAccount;
 use super::backlog::{Finding, SourceBacklog, SourceLoss};
 use super::mover::Mover;
 use super::nodes::Nodes;
@@ -15,7 +15,7 @@ use super::snapshot::Snapshot;
 use crate::api::{Name, path};
 use crate::error::Result;
 
-/// What an [`Account`] keeps of its source queues for a repeated run.
+/// What a [`TargetAccount`] keeps of its source queues for a repeated run.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Sources {
     watches: Vec<(Name, Watch)>,
@@ -78,7 +78,7 @@ impl Transfer<'_, '_> {
         let mut changed = BTreeSet::new();
         for name in names.iter().filter(|_| self.remembers_sources) {
             let to = self.options.target_of(name);
-            let sources = &mut self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to)).sources;
+            let sources = &mut self.accounts.entry(to.clone()).or_insert_with(|| TargetAccount::new(name, &to)).sources;
             sources.forget(name);
             sources.watches.extend(self.history.watches.get(name).map(|watch| (name.clone(), watch.clone())));
             sources.losses.extend(self.history.losses.iter().filter(|loss| loss.queue == *name).cloned());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use warren_client::Ledger;
 
-use super::account::Account;
+use super::account::TargetAccount;
 use super::backlog::SourceLoss;
 use super::departures::Watch;
 use super::mover::TurnStats;
@@ -127,7 +127,7 @@ impl History {
     }
 
     /// What became of the messages that this run has seen, and of those of earlier runs that are in doubt.
-    pub fn balance(&self, accounts: &BTreeMap<Name, Account>) -> String {
+    pub fn balance(&self, accounts: &BTreeMap<Name, TargetAccount>) -> String {
         let mut ledger = self.ledger.clone();
         self.losses.iter().for_each(|loss| ledger.lose(loss.missing));
         for account in accounts.values() {

@@ -3,7 +3,7 @@
 
 use sha2::{Digest, Sha256};
 
-use super::account::{Account, check_all};
+use super::account::{TargetAccount, check_all};
 use super::limits::Unfit;
 use super::snapshot::Queue;
 use super::{Transfer, queue_marks};
@@ -17,7 +17,7 @@ pub const ACCOUNTS: &str = "warren-transfer-account.";
 pub enum Journal<'a> {
     Source,
     /// The transfer is part of a cutover, and this callback saves all per-queue accounts in the cutover's state.
-    Cutover(&'a mut dyn FnMut(Vec<Account>) -> Result<()>),
+    Cutover(&'a mut dyn FnMut(Vec<TargetAccount>) -> Result<()>),
     /// The accounts are not stored, because the source refuses parameters, for example without a majority. The transfer
     /// continues anyway.
     Unavailable,
@@ -30,7 +30,7 @@ fn parameter_of((vhost, name): &Name) -> String {
 
 impl Transfer<'_, '_> {
     /// Goes on with the accounts of earlier runs.
-    pub fn resume(&mut self, accounts: Vec<Account>) {
+    pub fn resume(&mut self, accounts: Vec<TargetAccount>) {
         for mut account in accounts {
             account.resume();
             self.accounts.insert(account.target.clone(), account);
@@ -38,19 +38,20 @@ impl Transfer<'_, '_> {
     }
 
     /// The accounts of the selected queues that earlier runs have stored in the source.
-    pub(super) fn stored_accounts(&self) -> Result<Vec<Account>> {
+    pub(super) fn stored_accounts(&self) -> Result<Vec<TargetAccount>> {
         let parameters = self.api.list("global-parameters")?;
         let ours = parameters.iter().filter(|parameter| text(parameter, "name").starts_with(ACCOUNTS));
-        let accounts = ours.filter_map(|parameter| serde_json::from_str::<Account>(text(parameter, "value")).ok());
+        let accounts =
+            ours.filter_map(|parameter| serde_json::from_str::<TargetAccount>(text(parameter, "value")).ok());
         Ok(accounts
-            .filter(|Account { source, .. }| self.options.covers(&source.0) && self.options.matches(&source.1))
+            .filter(|TargetAccount { source, .. }| self.options.covers(&source.0) && self.options.matches(&source.1))
             .collect())
     }
 
     /// Prepares the account for a queue's turn. It must be saved before the turn begins.
     pub(super) fn open_account(&mut self, name: &Name, queue: &Queue, target: &mut Amqp) -> Result<(), Unfit> {
         let to = self.options.target_of(name);
-        let account = self.accounts.entry(to.clone()).or_insert_with(|| Account::new(name, &to));
+        let account = self.accounts.entry(to.clone()).or_insert_with(|| TargetAccount::new(name, &to));
         if account.receipt.given() == 0 {
             let mut before = queue_marks::read(target, self.target_api.as_ref(), &to)?.ok_or(Unfit::Deleted)?;
             // Clear the length limits, so that any eviction counts as a loss. This target may drop an older message to

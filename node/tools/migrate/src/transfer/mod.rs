@@ -38,7 +38,7 @@ use crate::amqp::Amqp;
 use crate::api::{Api, Name, text};
 use crate::cli::Console;
 use crate::error::{Error, Result, Status};
-pub use account::{Account, Moved, check_all};
+pub use account::{Moved, TargetAccount, check_all};
 pub use backlog::{Finding, SourceBacklog, SourceLoss};
 pub use delayed::Delayed;
 pub use destination::has_exact_puts;
@@ -79,7 +79,7 @@ pub struct Transfer<'a, 'c> {
     /// The target's queues that were checked, and their depths then.
     target_depths: BTreeMap<Name, u64>,
     /// By queue of the target.
-    accounts: BTreeMap<Name, Account>,
+    accounts: BTreeMap<Name, TargetAccount>,
     pub journal: Journal<'a>,
     /// Whether the accounts also store the source's backlogs. It is false in a cutover, which tracks and reports them
     /// itself.

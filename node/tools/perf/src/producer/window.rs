@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// Unconfirmed messages of a channel, by number: when each was sent, 0 once it is settled out of order.
 #[derive(Debug, Default)]
-pub struct Window {
+pub struct ConfirmWindow {
     pub sent: VecDeque<u64>,
     /// Number of the first one; a channel counts from 1.
     pub first: u64,
@@ -12,7 +12,7 @@ pub struct Window {
     pub holes: usize,
 }
 
-impl Window {
+impl ConfirmWindow {
     pub fn open(&self) -> usize {
         self.sent.len() - self.holes
     }
@@ -74,8 +74,8 @@ impl Window {
 mod tests {
     use super::*;
 
-    fn window(times: &[u64]) -> Window {
-        Window { sent: times.iter().copied().collect(), first: 1, holes: 0 }
+    fn window(times: &[u64]) -> ConfirmWindow {
+        ConfirmWindow { sent: times.iter().copied().collect(), first: 1, holes: 0 }
     }
 
     #[test]
