@@ -1,5 +1,6 @@
 //! AWS Signature Version 4 for S3, in the header `Authorization`.
 
+use data_encoding::HEXLOWER;
 use hmac::{Hmac, KeyInit, Mac};
 use jiff::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -27,7 +28,7 @@ pub fn canonical_query(mut pairs: Vec<(&str, &str)>) -> String {
 }
 
 pub fn sha256(content: &[u8]) -> String {
-    hex(&Sha256::digest(content))
+    HEXLOWER.encode(&Sha256::digest(content))
 }
 
 /// Signs a request with all headers that it has so far. Its URL must be canonical, and `body_hash` the [`sha256`] of its
@@ -51,7 +52,8 @@ pub fn sign(request: &mut Request<'_>, body_hash: &str, credentials: &Credential
     let scope = [date.as_str(), region, "s3", "aws4_request"];
     let key = scope.iter().fold(format!("AWS4{}", credentials.secret).into_bytes(), |key, part| mac(&key, part));
     let scope = scope.join("/");
-    let signature = hex(&mac(&key, &format!("{ALGORITHM}\n{time}\n{scope}\n{}", sha256(canonical.as_bytes()))));
+    let signature =
+        HEXLOWER.encode(&mac(&key, &format!("{ALGORITHM}\n{time}\n{scope}\n{}", sha256(canonical.as_bytes()))));
 
     let key_id = &credentials.key_id;
     let value = format!("{ALGORITHM} Credential={key_id}/{scope}, SignedHeaders={names}, Signature={signature}");
@@ -61,10 +63,6 @@ pub fn sign(request: &mut Request<'_>, body_hash: &str, credentials: &Credential
 fn mac(key: &[u8], text: &str) -> Vec<u8> {
     let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length");
     mac.chain_update(text).finalize().into_bytes().to_vec()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
 }
 
 #[cfg(test)]
