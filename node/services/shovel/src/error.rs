@@ -1,7 +1,10 @@
 //! Why a worker's connections ended. The texts appear in status and logs, and hold no credentials.
 
 use warren_broker::BrokerError;
+use warren_broker::error::Missing;
+use warren_client::amqp10::RemoteError;
 use warren_client::{Uri, amqp091};
+use warren_proto::amqp10::condition::RESOURCE_DELETED;
 
 use crate::problem::InvalidDefinition;
 
@@ -72,16 +75,20 @@ impl Error {
         matches!(self, Error::Broker(BrokerError::NotFound(_)) | Error::Amqp091(amqp091::Error::ChannelClosed(404, _)))
     }
 
-    /// Whether the error says that a queue does not exist. A queue whose node is down gives the same reply code, so the
-    /// text has to be checked too.
+    /// Whether the error says that a queue does not exist.
     pub fn is_missing_queue(&self) -> bool {
-        self.is_not_found() && self.to_string().contains("no queue '")
+        match self {
+            Error::Broker(BrokerError::NotFound(missing)) => matches!(**missing, Missing::Queue { .. }),
+            // Another broker gives the same reply code for a queue whose node is down, so only its text can tell.
+            Error::Amqp091(amqp091::Error::ChannelClosed(404, text)) => text.contains("no queue '"),
+            _ => false,
+        }
     }
 
     /// Whether a subscription has ended as it does when its queue is deleted.
     pub fn may_be_deletion(&self) -> bool {
         match self {
-            Error::Io(error) => error.to_string().starts_with("amqp:resource-deleted"),
+            Error::Io(error) => RemoteError::of(error).is_some_and(|remote| remote.condition == RESOURCE_DELETED),
             other => matches!(other, Error::Cancelled),
         }
     }

@@ -29,6 +29,24 @@ const TRANSFER_OVERHEAD: usize = 40;
 /// Credit alone limits deliveries.
 const WINDOW: u32 = 1 << 30;
 
+/// The error with which the broker has ended a link, the session or the connection. The client returns it inside an
+/// [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+#[error("{condition}: {description}")]
+pub struct RemoteError {
+    /// A symbol such as `amqp:resource-deleted`.
+    pub condition: String,
+    /// Empty if the broker gave none.
+    pub description: String,
+}
+
+impl RemoteError {
+    /// The broker's error, if that is what `error` carries.
+    pub fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
 /// What the broker sent.
 #[derive(Debug)]
 pub enum Event<'a> {
@@ -333,8 +351,11 @@ impl State {
             Performative::Detach(Detach { error, .. })
             | Performative::End(End { error })
             | Performative::Close(Close { error }) => {
-                let reason = error.map(|error| format!("{}: {}", error.condition.0, error.description.unwrap_or("")));
-                return Err(io::Error::other(reason.unwrap_or_else(|| "closed by the broker".into())));
+                let Some(error) = error else { return Err(io::Error::other("closed by the broker")) };
+                return Err(io::Error::other(RemoteError {
+                    condition: error.condition.0.to_string(),
+                    description: error.description.unwrap_or_default().to_owned(),
+                }));
             }
         }
         Ok(())
