@@ -8,6 +8,7 @@ mod amqp;
 mod description;
 mod endpoints;
 mod mqtt;
+mod protocol_listeners;
 mod stomp;
 mod stream;
 mod web_amqp;

@@ -7,16 +7,16 @@ use warren_amqp091::Compatibility;
 use warren_broker::plugins::Plugin;
 use warren_management::connections::ConnectionInfo;
 use warren_metastore::records::QueueKind;
-use warren_net::{ListenerOptions, LoginFrom, SanType, TlsAcceptor};
+use warren_net::{LoginFrom, SanType};
 use warren_proto::mqtt::topic::Translation;
 use warren_proto::mqtt::{MAX_REMAINING_LENGTH, Qos};
 
-use super::endpoints::{Endpoints, WebDraft, byte_limit, limit, set_request_limit, set_websocket, timeout};
+use super::endpoints::{byte_limit, limit, set_request_limit, set_websocket, timeout};
+use super::protocol_listeners::{ListenerKinds, ListenersDraft, ProtocolListeners};
 use super::{ConnectionListing, Context, Frontend, ListenerKind, LocalListener};
 use crate::config::erlang::Shape;
 use crate::config::inert::{InertKey, Why, any, boolean, integer};
 use crate::config::keys::{Draft as NodeDraft, Key, key, set};
-use crate::config::listener_list::ListenerList;
 use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
 use crate::config::settings::Settings as NodeSettings;
@@ -49,6 +49,9 @@ pub const FRONTEND: Frontend = Frontend {
     metrics: warren_mqtt::metrics,
 };
 
+const KINDS: ListenerKinds =
+    ListenerKinds { prefix: "mqtt", plain: PLAIN, secure: SECURE, web: WEB, web_secure: WEB_SECURE };
+
 const PLAIN: ListenerKind = ListenerKind {
     protocol: "mqtt",
     aliases: &[],
@@ -57,7 +60,7 @@ const PLAIN: ListenerKind = ListenerKind {
     default_port: Some(PORT),
     uses_ssl_options: false,
     key: "mqtt.listeners.tcp.default",
-    addresses: |settings| settings.frontends.mqtt.native.plain.clone(),
+    addresses: |settings| settings.frontends.mqtt.listeners.native.plain.clone(),
     local: Some(LocalListener {
         heading: "MQTT",
         path: "",
@@ -76,7 +79,7 @@ const SECURE: ListenerKind = ListenerKind {
     default_port: None,
     uses_ssl_options: true,
     key: "mqtt.listeners.ssl.default",
-    addresses: |settings| settings.frontends.mqtt.native.secure.clone(),
+    addresses: |settings| settings.frontends.mqtt.listeners.native.secure.clone(),
     local: None,
 };
 
@@ -88,7 +91,7 @@ const WEB: ListenerKind = ListenerKind {
     default_port: Some(15675),
     uses_ssl_options: false,
     key: "web_mqtt.tcp.listener",
-    addresses: |settings| settings.frontends.mqtt.web.plain.clone(),
+    addresses: |settings| settings.frontends.mqtt.listeners.web.plain.clone(),
     local: Some(LocalListener {
         heading: "Web MQTT",
         path: "/ws",
@@ -109,24 +112,18 @@ const WEB_SECURE: ListenerKind = ListenerKind {
     default_port: Some(15676),
     uses_ssl_options: false,
     key: "web_mqtt.ssl.listener",
-    addresses: |settings| settings.frontends.mqtt.web.secure.clone(),
+    addresses: |settings| settings.frontends.mqtt.listeners.web.secure.clone(),
     local: None,
 };
 
-fn start(&Context { broker, settings, plain, .. }: &Context<'_>) -> Vec<Service> {
-    let Settings { frontend, native, web, web_tls } = &settings.frontends.mqtt;
+fn start(context: &Context<'_>) -> Vec<Service> {
+    let &Context { broker, settings, .. } = context;
+    let Settings { frontend, listeners } = &settings.frontends.mqtt;
     // Take `ssl_cert_login_from` here, because the TLS settings are completed after this frontend's `finish`.
     let certificate_login = frontend.certificate_login.map(|_| settings.tls.login_from);
     let mqtt =
         warren_mqtt::Mqtt::start(Arc::clone(broker), warren_mqtt::Settings { certificate_login, ..frontend.clone() });
-    let stream = mqtt.handler();
-    let websocket = mqtt.websocket_handler();
-    vec![
-        PLAIN.service(settings, native.options(plain), stream.clone()),
-        SECURE.service(settings, native.options(plain), stream),
-        WEB.service(settings, web.options(plain), websocket.clone()),
-        WEB_SECURE.service(settings, ListenerOptions { tls: web_tls.clone(), ..web.options(plain) }, websocket),
-    ]
+    listeners.services(&KINDS, context, mqtt.handler(), mqtt.websocket_handler())
 }
 
 const LISTING: ConnectionListing = ConnectionListing {
@@ -216,22 +213,22 @@ const SECTIONS: &[Section] = &[
 
 const KEYS: &[Key] = &[
     key("mqtt.listeners.tcp", "", "as `listeners.tcp`")
-        .parsed(|d, key, v| d.frontends.mqtt.plain.set(key, v))
+        .parsed(|d, key, v| d.frontends.mqtt.listeners.plain.set(key, v))
         .also(&["mqtt.listeners.tcp.*"])
         .unset("port 1883"),
     key("mqtt.listeners.ssl", "", "TLS listeners")
-        .parsed(|d, key, v| d.frontends.mqtt.secure.set(key, v))
+        .parsed(|d, key, v| d.frontends.mqtt.listeners.secure.set(key, v))
         .also(&["mqtt.listeners.ssl.*"])
         .unset("none"),
     key("mqtt.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf", "", "as `tcp_listen_options`")
-        .parsed(|d, key, v| d.settings.frontends.mqtt.native.set_socket_option(key[0], v))
+        .parsed(|d, key, v| d.settings.frontends.mqtt.listeners.native.set_socket_option(key[0], v))
         .unset("a backlog of 1024"),
     key("mqtt.tcp_listen_options.send_timeout", "15s", "a client that accepts no output for this long is disconnected")
         .parsed(|d, _, v| set(&mut protocol(d).send_timeout, timeout(v))),
     key("mqtt.proxy_protocol", "false", "requires a PROXY header")
-        .boolean(|s| &mut s.frontends.mqtt.native.proxy_protocol),
+        .boolean(|s| &mut s.frontends.mqtt.listeners.native.proxy_protocol),
     key("web_mqtt.proxy_protocol", "false", "the same over WebSocket")
-        .boolean(|s| &mut s.frontends.mqtt.web.proxy_protocol),
+        .boolean(|s| &mut s.frontends.mqtt.listeners.web.proxy_protocol),
     key("mqtt.max_connections", "infinity", "per node, over all transports")
         .parsed(|d, _, v| set(&mut protocol(d).max_connections, limit(v))),
     key("web_mqtt.max_connections", "infinity", "per node, over WebSocket")
@@ -402,20 +399,13 @@ const PROTECTIVE_KEYS: &[ProtectiveKey] = &[
 pub struct Settings {
     /// The protocol's own.
     frontend: warren_mqtt::Settings,
-    /// `mqtt.listeners`.
-    native: Endpoints,
-    /// `web_mqtt.tcp` and `web_mqtt.ssl`.
-    web: Endpoints,
-    /// From `web_mqtt.ssl`.
-    web_tls: Option<TlsAcceptor>,
+    listeners: ProtocolListeners,
 }
 
 /// The keys that depend on others.
 #[derive(Debug, Default)]
 pub struct Draft {
-    plain: ListenerList,
-    secure: ListenerList,
-    web: WebDraft,
+    listeners: ListenersDraft,
     denies_anonymous: bool,
     certificate_login: bool,
     san_type: SanType,
@@ -449,11 +439,11 @@ fn retained_store(draft: &mut NodeDraft, _: &[&str], text: &str) -> Result<(), V
 }
 
 fn web_listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    draft.frontends.mqtt.web.set_listener(&mut draft.settings.frontends.mqtt.web, key, text)
+    draft.frontends.mqtt.listeners.web.set_listener(&mut draft.settings.frontends.mqtt.listeners.web, key, text)
 }
 
 fn web_tls(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    draft.no_effect = tls::set_option(draft.frontends.mqtt.web.tls.get_or_insert_default(), key, text)?;
+    draft.no_effect = tls::set_option(draft.frontends.mqtt.listeners.web.tls.get_or_insert_default(), key, text)?;
     Ok(())
 }
 
@@ -469,13 +459,9 @@ fn web_request(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), Va
 impl Draft {
     /// Combines the keys with those of the core.
     fn finish(self, settings: &mut NodeSettings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
-        let Settings { frontend, native, web, web_tls } = &mut settings.frontends.mqtt;
-        let listeners = &mut settings.listeners;
-        native.secure = self.secure.finish("mqtt.listeners.ssl", warnings).unwrap_or_default();
-        let is_mutual = listeners.requires_certificates && !native.secure.is_empty();
-        let plain = self.plain.finish("mqtt.listeners.tcp", warnings);
-        native.plain = plain.unwrap_or_else(|| PLAIN.default_addresses(is_mutual, listeners));
-        *web_tls = self.web.finish("web_mqtt", [&WEB, &WEB_SECURE], web, listeners, problems);
+        let Settings { frontend, listeners } = &mut settings.frontends.mqtt;
+        self.listeners.finish(&KINDS, listeners, &mut settings.listeners, problems, warnings);
+
         let mut refuse = |text: String| problems.push(Problem::new(Origin::File("configuration".into()), text));
         let max_message_size = settings.limits.max_message_size as usize;
         frontend.max_packet_size = self.max_packet_size.unwrap_or(frontend.max_packet_size.min(max_message_size));
@@ -495,8 +481,8 @@ impl Draft {
 #[cfg(test)]
 impl super::Settings {
     /// What `web_mqtt.ssl` comes to.
-    pub fn web_mqtt_tls(&self) -> &Option<TlsAcceptor> {
-        &self.mqtt.web_tls
+    pub fn web_mqtt_tls(&self) -> &Option<warren_net::TlsAcceptor> {
+        &self.mqtt.listeners.web_tls
     }
 }
 

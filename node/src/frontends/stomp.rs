@@ -5,15 +5,14 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use warren_broker::plugins::Plugin;
 use warren_management::connections::ConnectionInfo;
-use warren_net::{ListenerOptions, TlsAcceptor};
 use warren_stomp::{MessageKind, Stomp};
 
-use super::endpoints::{Endpoints, WebDraft, limit, set_request_limit, set_websocket, timeout};
+use super::endpoints::{limit, set_request_limit, set_websocket, timeout};
+use super::protocol_listeners::{ListenerKinds, ListenersDraft, ProtocolListeners};
 use super::{ConnectionListing, Context, Drafts, Frontend, ListenerKind, LocalListener};
 use crate::config::erlang::Shape;
 use crate::config::inert::{InertKey, Why, any, boolean, integer};
 use crate::config::keys::{Draft as NodeDraft, Key, key, set};
-use crate::config::listener_list::ListenerList;
 use crate::config::protective::ProtectiveKey;
 use crate::config::section::Section;
 use crate::config::settings::Settings as NodeSettings;
@@ -42,6 +41,9 @@ pub const FRONTEND: Frontend = Frontend {
     metrics: |_| Vec::new(),
 };
 
+const KINDS: ListenerKinds =
+    ListenerKinds { prefix: "stomp", plain: PLAIN, secure: SECURE, web: WEB, web_secure: WEB_SECURE };
+
 const PLAIN: ListenerKind = ListenerKind {
     protocol: "stomp",
     aliases: &[],
@@ -50,7 +52,7 @@ const PLAIN: ListenerKind = ListenerKind {
     default_port: Some(PORT),
     uses_ssl_options: false,
     key: "stomp.listeners.tcp.default",
-    addresses: |settings| settings.frontends.stomp.native.plain.clone(),
+    addresses: |settings| settings.frontends.stomp.listeners.native.plain.clone(),
     local: Some(LocalListener {
         heading: "STOMP",
         path: "",
@@ -69,7 +71,7 @@ const SECURE: ListenerKind = ListenerKind {
     default_port: None,
     uses_ssl_options: true,
     key: "stomp.listeners.ssl.default",
-    addresses: |settings| settings.frontends.stomp.native.secure.clone(),
+    addresses: |settings| settings.frontends.stomp.listeners.native.secure.clone(),
     local: None,
 };
 
@@ -81,7 +83,7 @@ const WEB: ListenerKind = ListenerKind {
     default_port: Some(WEB_PORT),
     uses_ssl_options: false,
     key: "web_stomp.tcp.listener",
-    addresses: |settings| settings.frontends.stomp.web.plain.clone(),
+    addresses: |settings| settings.frontends.stomp.listeners.web.plain.clone(),
     local: Some(LocalListener {
         heading: "Web STOMP",
         path: "/ws",
@@ -102,12 +104,13 @@ const WEB_SECURE: ListenerKind = ListenerKind {
     default_port: Some(15673),
     uses_ssl_options: false,
     key: "web_stomp.ssl.listener",
-    addresses: |settings| settings.frontends.stomp.web.secure.clone(),
+    addresses: |settings| settings.frontends.stomp.listeners.web.secure.clone(),
     local: None,
 };
 
-fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Service> {
-    let Settings { frontend, certificate_login, native, web, web_tls } = &settings.frontends.stomp;
+fn start(context: &Context<'_>) -> Vec<Service> {
+    let &Context { broker, settings, shared, .. } = context;
+    let Settings { frontend, certificate_login, listeners } = &settings.frontends.stomp;
     let frontend = warren_stomp::Settings {
         certificate_login: certificate_login.then_some(shared.login_from),
         auth_failure_delay: shared.auth_failure_delay,
@@ -120,13 +123,7 @@ fn start(&Context { broker, settings, shared, plain }: &Context<'_>) -> Vec<Serv
     };
     let stomp = Stomp::new(Arc::clone(broker), frontend);
     stomp.watch_subscriptions();
-    let secure_web = ListenerOptions { tls: web_tls.clone(), ..web.options(plain) };
-    vec![
-        PLAIN.service(settings, native.options(plain), stomp.handler()),
-        SECURE.service(settings, native.options(plain), stomp.handler()),
-        WEB.service(settings, web.options(plain), stomp.websocket_handler()),
-        WEB_SECURE.service(settings, secure_web, stomp.websocket_handler()),
-    ]
+    listeners.services(&KINDS, context, stomp.handler(), stomp.websocket_handler())
 }
 
 const LISTING: ConnectionListing = ConnectionListing {
@@ -209,15 +206,15 @@ const SECTIONS: &[Section] = &[
 
 const KEYS: &[Key] = &[
     key("stomp.listeners.tcp", "", "as `listeners.tcp`")
-        .parsed(|d, key, v| d.frontends.stomp.plain.set(key, v))
+        .parsed(|d, key, v| d.frontends.stomp.listeners.plain.set(key, v))
         .also(&["stomp.listeners.tcp.*"])
         .unset("port 61613"),
     key("stomp.listeners.ssl", "", "TLS listeners, usually on 61614")
-        .parsed(|d, key, v| d.frontends.stomp.secure.set(key, v))
+        .parsed(|d, key, v| d.frontends.stomp.listeners.secure.set(key, v))
         .also(&["stomp.listeners.ssl.*"])
         .unset("none"),
     key("stomp.tcp_listen_options.backlog|nodelay|keepalive|sndbuf|recbuf", "", "as `tcp_listen_options`")
-        .parsed(|d, key, v| d.settings.frontends.stomp.native.set_socket_option(key[0], v))
+        .parsed(|d, key, v| d.settings.frontends.stomp.listeners.native.set_socket_option(key[0], v))
         .unset("a backlog of 1024"),
     key(
         "stomp.tcp_listen_options.send_timeout",
@@ -227,9 +224,9 @@ const KEYS: &[Key] = &[
     .parsed(|d, _, v| set(&mut protocol(d).send_timeout, timeout(v).map(Some)))
     .unset("none"),
     key("stomp.proxy_protocol", "false", "connections begin with a PROXY header")
-        .boolean(|s| &mut s.frontends.stomp.native.proxy_protocol),
+        .boolean(|s| &mut s.frontends.stomp.listeners.native.proxy_protocol),
     key("web_stomp.proxy_protocol", "false", "the same over WebSocket")
-        .boolean(|s| &mut s.frontends.stomp.web.proxy_protocol),
+        .boolean(|s| &mut s.frontends.stomp.listeners.web.proxy_protocol),
     key("stomp.default_user", "guest", "for a CONNECT without `login`")
         .text(|s| &mut s.frontends.stomp.frontend.default_user),
     key("stomp.default_pass", "guest", "that user's password").text(|s| &mut s.frontends.stomp.frontend.default_pass),
@@ -336,20 +333,13 @@ pub struct Settings {
     frontend: warren_stomp::Settings,
     /// `stomp.ssl_cert_login`.
     certificate_login: bool,
-    /// `stomp.listeners`.
-    native: Endpoints,
-    /// `web_stomp.tcp` and `web_stomp.ssl`.
-    web: Endpoints,
-    /// From `web_stomp.ssl`.
-    web_tls: Option<TlsAcceptor>,
+    listeners: ProtocolListeners,
 }
 
 /// The lines about listeners that have been read.
 #[derive(Debug, Default)]
 pub struct Draft {
-    plain: ListenerList,
-    secure: ListenerList,
-    web: WebDraft,
+    listeners: ListenersDraft,
 }
 
 fn protocol(draft: &mut NodeDraft) -> &mut warren_stomp::Settings {
@@ -357,11 +347,11 @@ fn protocol(draft: &mut NodeDraft) -> &mut warren_stomp::Settings {
 }
 
 fn web_listener(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    draft.frontends.stomp.web.set_listener(&mut draft.settings.frontends.stomp.web, key, text)
+    draft.frontends.stomp.listeners.web.set_listener(&mut draft.settings.frontends.stomp.listeners.web, key, text)
 }
 
 fn web_tls(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), ValueError> {
-    draft.no_effect = tls::set_option(draft.frontends.stomp.web.tls.get_or_insert_default(), key, text)?;
+    draft.no_effect = tls::set_option(draft.frontends.stomp.listeners.web.tls.get_or_insert_default(), key, text)?;
     Ok(())
 }
 
@@ -375,20 +365,14 @@ fn web_request(draft: &mut NodeDraft, key: &[&str], text: &str) -> Result<(), Va
 }
 
 fn finish(drafts: &mut Drafts, settings: &mut NodeSettings, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
-    let Draft { plain, secure, web } = std::mem::take(&mut drafts.stomp);
-    let own = &mut settings.frontends.stomp;
-    let listeners = &mut settings.listeners;
-    own.native.secure = secure.finish("stomp.listeners.ssl", warnings).unwrap_or_default();
-    let is_mutual = listeners.requires_certificates && !own.native.secure.is_empty();
-    let plain = plain.finish("stomp.listeners.tcp", warnings);
-    own.native.plain = plain.unwrap_or_else(|| PLAIN.default_addresses(is_mutual, listeners));
-    own.web_tls = web.finish("web_stomp", [&WEB, &WEB_SECURE], &mut own.web, listeners, problems);
+    let Draft { listeners } = std::mem::take(&mut drafts.stomp);
+    listeners.finish(&KINDS, &mut settings.frontends.stomp.listeners, &mut settings.listeners, problems, warnings);
 }
 
 #[cfg(test)]
 impl super::Settings {
     /// What `web_stomp.ssl` comes to.
-    pub fn web_stomp_tls(&self) -> &Option<TlsAcceptor> {
-        &self.stomp.web_tls
+    pub fn web_stomp_tls(&self) -> &Option<warren_net::TlsAcceptor> {
+        &self.stomp.listeners.web_tls
     }
 }
