@@ -133,8 +133,8 @@ fn stopped_neighbours(
         .filter(move |other| !(is_listed(node) && is_listed(other)))
 }
 
-/// Warns if a node that has never booted may be meant to be another. It starts all the same: a name that differs before
-/// the `@` is also how a second node on one host looks.
+/// Warns if this node has no data while the data directory holds that of a stopped node with another name. The operator
+/// may have changed the node's name by mistake. The node starts anyway, since it may be a second node on this host.
 pub fn report_other_names(configuration: &Configuration) {
     let Configuration { data_dir, node, .. } = configuration;
     if has_node(&node_dir(data_dir, node)) {

@@ -22,7 +22,8 @@ pub struct ApiError {
 impl ApiError {
     pub(crate) fn new(status: StatusCode, error: &'static str, reason: impl ToString) -> Self {
         let mut reason = reason.to_string();
-        // The refusal of a plan bounds its own length, and ends with the command to run.
+        // Truncate every reason but that of a 409. The refusal of a plan has that status and limits its own length, and
+        // truncating it would cut off the command that it tells the user to run.
         if status != StatusCode::CONFLICT {
             reason.truncate(reason.floor_char_boundary(MAX_REASON));
         }

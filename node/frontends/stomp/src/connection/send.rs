@@ -134,6 +134,9 @@ impl Connection {
 
     /// Declares the queue of a frame's destination. A queue that the same frame has created with the legacy defaults is
     /// accepted as it is, so that its clients keep working after an upgrade or a migration.
+    ///
+    /// The defaults are not chosen from the queue's record beforehand: this node's metadata may be behind, and another
+    /// client may create or delete the queue before the declare. So the declare's own conflict decides.
     pub(super) async fn declare_for(
         &mut self,
         destination: &Destination<'_>,

@@ -1,5 +1,6 @@
 //! Replies that S3 documents, from a scripted server on loopback. The cluster tests use a real store.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::mpsc;
@@ -33,7 +34,8 @@ impl Server {
                 let mut request = String::new();
                 while socket.read_line(&mut request).unwrap() > 2 {}
                 let reply = match replies.next().unwrap_or_default() {
-                    // A listing stands for any success, and that of a change has no body.
+                    // Tests script every successful reply as a listing. S3 answers a successful write or deletion
+                    // without a body, so send an empty one unless the request is a GET.
                     next if next.contains("<ListBucketResult>") && !request.starts_with("GET ") => reply(200, ""),
                     next => next,
                 };
@@ -146,7 +148,7 @@ fn a_refusal_that_cuts_an_upload_off_is_heard_and_named() {
     let server = Server::start(vec![error(400, "XMinioAdminBucketQuotaExceeded"); 2]);
     // The body exceeds what the sockets can buffer.
     let error = server.store().put("page", &vec![0; 16 << 20]).unwrap_err();
-    assert!(matches!(error, Error::Bucket { cause: S3Error::Full { .. }, .. }), "{error}");
+    assert_matches!(error, Error::Bucket { cause: S3Error::Full { .. }, .. });
     assert!(!error.is_store_unreachable());
     assert_eq!(Vec::from_iter(server.requests().iter().map(|request| request.contains("expect:"))), [false, true]);
 }
@@ -222,7 +224,7 @@ fn a_listing_follows_its_tokens_through_empty_pages() {
 fn a_listing_that_cannot_go_on_is_not_taken_for_an_empty_one() {
     for answer in [listing("", Some("")), listing("", Some("same")), reply(200, "<html/>")] {
         let server = Server::start(vec![answer; 2]);
-        assert!(matches!(server.store().prepare(), Err(Error::Bucket { cause: S3Error::Malformed, .. })));
+        assert_matches!(server.store().prepare(), Err(Error::Bucket { cause: S3Error::Malformed, .. }));
     }
 }
 
@@ -293,7 +295,7 @@ fn a_change_counts_only_if_its_reply_is_empty() {
     assert_eq!(server.requests().len(), 3);
 
     let server = Server::start(vec![reply(200, "<html>Sign in</html>")]);
-    assert!(matches!(server.store().put("page", b"content"), Err(Error::Bucket { cause: S3Error::Malformed, .. })));
+    assert_matches!(server.store().put("page", b"content"), Err(Error::Bucket { cause: S3Error::Malformed, .. }));
 }
 
 #[test]
@@ -301,7 +303,7 @@ fn an_upload_without_an_etag_counts_only_if_it_can_be_read_back() {
     let bare = reply(200, "").replace("etag: 1\r\n", "");
     let server = Server::start(vec![bare.clone(), reply(200, "content"), bare, error(404, "NoSuchKey")]);
     server.store().put("page", b"content").unwrap();
-    assert!(matches!(server.store().put("page", b"content"), Err(Error::Bucket { cause: S3Error::Unconfirmed, .. })));
+    assert_matches!(server.store().put("page", b"content"), Err(Error::Bucket { cause: S3Error::Unconfirmed, .. }));
 }
 
 fn with_agent(server: &Server, agent: &Server) -> Prefix {
