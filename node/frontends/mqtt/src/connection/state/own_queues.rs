@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use warren_broker::Broker;
-use warren_broker::queue_rpc::mailbox::Mailbox;
+use warren_broker::mqtt::mailbox::Mailbox;
 use warren_broker::stats::{Metric, Recorder};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;

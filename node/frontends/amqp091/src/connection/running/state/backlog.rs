@@ -10,7 +10,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::sync::oneshot;
 use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::intake::SMALL_READ;
-use warren_broker::queue::protocol::ToSession;
+use warren_broker::queue_rpc::protocol::ToSession;
 use warren_proto::amqp091::{ChannelClose, Frame};
 use warren_proto::ids::{GroupId, NodeId};
 
@@ -247,7 +247,7 @@ fn size(frame: &Frame) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use warren_broker::queue::protocol::{Body, Delivery, QueueEvent};
+    use warren_broker::queue_rpc::protocol::{Body, Delivery, QueueEvent};
     use warren_proto::amqp091::FrameKind;
     use warren_proto::ids::{Reference, SessionRef};
 
