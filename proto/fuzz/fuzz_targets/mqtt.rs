@@ -18,8 +18,7 @@ fn check(publish: Publish<'_>, version: Version) {
     let Publish { qos, retain, topic, properties, .. } = publish;
     let attributes = MqttAttributes { qos, retain, ..Default::default() };
     let translation = Translation::Sparkplug;
-    let envelope =
-        MqttEnvelope { exchange: "x", translation, topic, attributes, properties, client_id: None, is_exact: true };
+    let envelope = MqttEnvelope { exchange: "x", translation, topic, attributes, properties, client_id: None };
     let stored = Message::parse(Message::from_mqtt(&envelope, Bytes::new(), || 0).head().clone()).unwrap();
     assert_eq!(stored.mqtt_attributes(), attributes);
     assert_eq!(stored.mqtt_key(), translation.exact_key(topic));

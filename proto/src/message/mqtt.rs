@@ -85,8 +85,6 @@ pub struct MqttEnvelope<'a> {
     pub properties: Properties<'a>,
     /// A value for the annotation `x-opt-mqtt-client-id`.
     pub client_id: Option<&'a str>,
-    /// Whether the message records which dots of its routing key separate levels.
-    pub is_exact: bool,
 }
 
 impl Message {
@@ -95,13 +93,13 @@ impl Message {
         let block = (!envelope.properties.0.is_empty()).then(|| envelope.amqp091_properties().to_bytes());
         let plain = if envelope.attributes.qos == Qos::Zero { PropertiesRef::EMPTY.block() } else { PERSISTENT };
         let mut table = envelope.annotations(now_ms);
-        let is_dotted = envelope.is_exact && envelope.topic.contains('.');
+        let is_dotted = envelope.topic.contains('.');
         if is_dotted {
             table.push(EXACT_KEY, &*envelope.translation.exact_key(envelope.topic));
         }
         let mut annotations = BytesMut::new();
         table.encode_bare(&mut annotations);
-        if envelope.is_exact && !is_dotted {
+        if !is_dotted {
             annotations.extend_from_slice(PLAIN_KEY_FIELD);
         }
 

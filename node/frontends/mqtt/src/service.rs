@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::future::Either;
-use warren_broker::feature_flags::Release;
 use warren_broker::metadata::PerVhost;
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
@@ -95,12 +94,6 @@ impl Mqtt {
         if let Err(error) = serving.await {
             tracing::info!(%peer, %error, "Web MQTT HTTP/2 connection lost");
         }
-    }
-
-    /// Whether a dot in a new topic or filter is an ordinary character. A node of 0.9 would not find the retained message
-    /// of such a topic.
-    pub(crate) fn has_exact_topics(&self) -> bool {
-        self.broker.feature_flags().has(Release::V0_10)
     }
 
     fn slots(&self, framing: Framing) -> [Option<&Slots>; 2] {

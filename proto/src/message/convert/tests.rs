@@ -147,7 +147,6 @@ fn a_topic_holds_only_while_the_message_has_its_routing_key() {
             attributes: MqttAttributes::default(),
             properties: crate::mqtt::Properties::default(),
             client_id: None,
-            is_exact: true,
         };
         Message::parse(Message::from_mqtt(&envelope, Bytes::new(), || 0).head().clone()).unwrap()
     };

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use tokio::time::{Instant, sleep, timeout_at};
-use warren_broker::feature_flags::Release;
 use warren_broker::mqtt::client_ids::{ClientIdGuard, Takeover};
 use warren_broker::operations::Context;
 use warren_broker::{ConnectionInfo, Publisher, Session};
@@ -184,9 +183,7 @@ async fn claim(
     if let Some(will) = &connect.will {
         check_limits(&mqtt.settings, connect.version, will.topic, will.qos, will.retain)?;
     }
-    // A node of 0.9 cancels the old will whatever its delay, so it is told only where it has always been.
-    let is_understood = broker.feature_flags().has(Release::V0_10) || will_delay(connect) > 0;
-    let order = Takeover { cancel_will: !connect.clean_start && is_understood };
+    let order = Takeover { cancel_will: !connect.clean_start };
     let checking = mqtt.check_takeover(&login.user, &login.vhost, &login.client_id, connect.clean_start);
     admission::keep_turn(&mut turn, ready(()), checking).await?;
 

@@ -241,7 +241,6 @@ impl Connection {
             attributes,
             properties,
             client_id,
-            is_exact: self.mqtt.has_exact_topics(),
         }
     }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use warren_broker::access::Permission;
 use warren_broker::alarms::Work;
 use warren_broker::clock::now_ms;
-use warren_broker::feature_flags::Release;
 use warren_broker::queue_rpc::protocol::QueueRequest;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
@@ -197,7 +196,7 @@ impl Connection {
 
     pub(super) fn new_record(&self) -> MqttSession {
         let owner = self.session.id();
-        let user = self.mqtt.broker.feature_flags().has(Release::V0_10).then_some(&self.caller.user);
+        let user = &self.caller.user;
         MqttSession {
             vhost: self.caller.vhost.to_string(),
             client_id: self.client_id.to_string(),
@@ -206,9 +205,9 @@ impl Connection {
             incarnation: owner.incarnation,
             consumer: owner.id,
             flows: Flows::default().encode(),
-            user: user.map(|user| user.name.to_string()).unwrap_or_default(),
-            is_internal_user: user.is_some_and(|user| user.is_internal()),
-            has_exact_filters: self.mqtt.has_exact_topics(),
+            user: user.name.to_string(),
+            is_internal_user: user.is_internal(),
+            has_exact_filters: true,
             ..MqttSession::default()
         }
     }

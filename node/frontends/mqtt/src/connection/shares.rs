@@ -56,7 +56,7 @@ impl Connection {
         }
         let Some(queue) = shared_queue(filter) else { return Ok(Reason::TOPIC_FILTER_INVALID) };
         let options = SubscriptionOptions { qos: options.qos.min(self.mqtt.settings.max_qos), ..options };
-        let share = MqttShare { queue, options: options.to_byte().into(), id, is_exact: self.mqtt.has_exact_topics() };
+        let share = MqttShare { queue, options: options.to_byte().into(), id, is_exact: true };
         if !self.record.has_share(&share.queue) && self.record.shares().len() >= MAX_SHARES {
             return Ok(Reason::QUOTA_EXCEEDED);
         }

@@ -172,7 +172,7 @@ impl Connection {
     }
 
     fn parse_filter(&self, filter: &str) -> Filter {
-        Filter::new(filter, self.mqtt.settings.translation, self.mqtt.has_exact_topics())
+        Filter::new(filter, self.mqtt.settings.translation, true)
     }
 
     pub(super) async fn require_session_queue(

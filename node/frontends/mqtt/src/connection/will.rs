@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_broker::clock::now_ms;
-use warren_broker::feature_flags::Release;
 use warren_broker::{PublishOptions, Publisher};
 use warren_metastore::machine::Write;
 use warren_metastore::records::MqttWill;
@@ -36,13 +35,13 @@ impl Connection {
         let envelope = self.envelope(will.topic, attributes, will.properties);
         let message = Message::from_mqtt(&envelope, Bytes::copy_from_slice(will.payload), now_ms);
 
-        let mut storage = Storage::Never;
-        if self.mqtt.broker.feature_flags().has(Release::V0_10) {
-            match self.check_storable(&message).await {
-                Ok(()) => storage = Storage::Pending,
-                Err(fault) => tracing::info!(client_id = &*self.client_id, reason = fault.text, "will not stored"),
+        let storage = match self.check_storable(&message).await {
+            Ok(()) => Storage::Pending,
+            Err(fault) => {
+                tracing::info!(client_id = &*self.client_id, reason = fault.text, "will not stored");
+                Storage::Never
             }
-        }
+        };
         self.will.accept(message, will_delay(connect), storage);
     }
 

@@ -1,7 +1,6 @@
 //! SEND: checks a message, declares what it needs, and publishes it.
 
 use bytes::Bytes;
-use warren_broker::feature_flags::Release;
 use warren_broker::operations::{QueueDeclared, QueueSpec};
 use warren_broker::{Attributes, BrokerError, PublishOptions, QueuedMessage, Route};
 use warren_connection::Demand;
@@ -127,11 +126,6 @@ impl Connection {
         target.is_some_and(|target| self.declared.contains(&target.group))
     }
 
-    /// The defaults for new queues. A node of 0.9 would refuse the same frame for a queue that has the lasting ones.
-    pub(super) fn defaults(&self) -> Defaults {
-        if self.stomp.broker.feature_flags().has(Release::V0_10) { Defaults::Lasting } else { Defaults::Legacy }
-    }
-
     /// Declares the queue of a frame's destination. A queue that the same frame has created with the legacy defaults is
     /// accepted as it is, so that its clients keep working after an upgrade or a migration.
     ///
@@ -142,9 +136,8 @@ impl Connection {
         destination: &Destination<'_>,
         headers: &Headers<'_>,
     ) -> Result<QueueDeclared, Fault> {
-        let defaults = self.defaults();
-        let declared = match self.declare(arguments::queue(destination, headers, defaults)?).await {
-            Err(fault) if defaults == Defaults::Lasting && fault.is_lifetime_conflict() => {
+        let declared = match self.declare(arguments::queue(destination, headers, Defaults::Lasting)?).await {
+            Err(fault) if fault.is_lifetime_conflict() => {
                 self.declare(arguments::queue(destination, headers, Defaults::Legacy)?).await
             }
             declared => declared,
@@ -157,7 +150,7 @@ impl Connection {
         };
         declared.map_err(|fault| match fault {
             Fault::Broker(error @ (BrokerError::ResourceLocked(_) | BrokerError::PreconditionFailed(_)))
-                if defaults == Defaults::Lasting && has_met_durable() =>
+                if has_met_durable() =>
             {
                 Fault::DurableQueue(error)
             }

@@ -16,7 +16,7 @@ use warren_proto::table::{FieldTable, FieldValue};
 
 use super::acknowledge::AckMode;
 use super::{Connection, GRACE, TEARDOWN_TIMEOUT};
-use crate::arguments;
+use crate::arguments::{self, Defaults};
 use crate::fault::Fault;
 use crate::framed_socket::{IDLE, Reading};
 
@@ -58,7 +58,7 @@ impl Connection {
             // about to be deleted, which only a declare detects.
             Destination::Queue(name)
                 if self.has_declared(name)
-                    && !arguments::queue(&destination, headers, self.defaults())?.auto_delete =>
+                    && !arguments::queue(&destination, headers, Defaults::Lasting)?.auto_delete =>
             {
                 (name.to_string(), false)
             }

@@ -17,7 +17,7 @@ use warren_proto::stomp::{Destination, Frame, Headers};
 
 use super::acknowledge::Acknowledgement;
 use super::{BATCH_BYTES, CONFIRM_TIMEOUT, Connection, End, TEARDOWN_TIMEOUT};
-use crate::arguments::{self, required};
+use crate::arguments::{self, Defaults, required};
 use crate::fault::Fault;
 
 #[derive(Default)]
@@ -110,7 +110,7 @@ impl Connection {
     fn buffer_send(&mut self, name: &str, frame: &Frame, headers: &Headers<'_>) -> Result<(), Fault> {
         // All recoverable faults are found now, so that none stops a commit halfway and leaves the connection open.
         if let destination @ Destination::Queue(_) = self.envelope(frame, headers)?.destination {
-            arguments::queue(&destination, headers, self.defaults())?;
+            arguments::queue(&destination, headers, Defaults::Lasting)?;
         }
         let limit = self.stomp.settings.max_transaction_messages;
         let transaction = self.grow_transaction(name, size_of::<Frame>() + frame.size())?;
