@@ -95,7 +95,7 @@ pub fn stranded(world: &World) -> Vec<String> {
 
     let is_stranded = |queue: &Arc<Stored<Queue>>| {
         // A queue that was declared with its replicas has never had so few voters.
-        let was_converted = world.placements.was_unreplicated(&queue.name) && queue.is_replicated();
+        let was_converted = world.placements.was_unreplicated(&queue.name) && queue.location().is_group();
         let lacks_majority = match newest_membership(world, queue.group) {
             Some(group) => group.voters().count() < REDUNDANT && group.voters().any(|voter| voter.node == lost),
             // Its only voter was lost before a new replica had heard from it.

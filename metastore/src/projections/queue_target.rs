@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use warren_proto::ids::{GroupId, NodeId, Reference};
 
-use crate::records::{Member, Queue, QueueKind, Stored};
+use crate::records::{Location, Member, Queue, QueueKind, Stored};
 
 /// One incarnation of a queue. What can change while it lives (its members) is behind [`record`](Self::record), so
 /// that a change of members touches no routing table.
@@ -47,15 +47,14 @@ impl QueueTarget {
         self.record.load_full()
     }
 
-    /// See [`Queue::is_replicated`]. It can change while the queue lives.
-    pub fn is_replicated(&self) -> bool {
-        self.sole_node().is_none()
+    /// Where the queue lives by the newest record.
+    pub fn location(&self) -> Location {
+        self.record.load().location()
     }
 
-    /// The home node by the newest record, unless the queue is replicated.
-    pub fn sole_node(&self) -> Option<NodeId> {
-        let record = self.record.load();
-        (!record.is_replicated()).then_some(record.home)
+    /// The nodes that have the queue's messages, by the newest record.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        self.record.load().nodes()
     }
 
     /// The newest list of members.

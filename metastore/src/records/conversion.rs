@@ -1,10 +1,8 @@
 //! The part of a classic queue's record that tracks its conversion between its home node's store and a Raft group.
-//!
-//! A classic queue with [members](Queue::members) is mirrored.
 
 use prost::Message;
 
-use super::{Queue, QueueKind};
+use super::Queue;
 
 /// The number of [`Field::conversion`] among the fields of a queue.
 const TAG: u32 = 20;
@@ -59,14 +57,5 @@ impl Queue {
         let wire = Wire { to_log: handover.map(|to| to == Handover::ToLog), percent: percent.into(), to_quorum };
         let field = Field { conversion: (conversion != Conversion::default()).then_some(wire) };
         Queue { unknown: self.unknown.replacing(TAG, &field), ..self.clone() }
-    }
-
-    /// Whether its members elect a leader and can be changed. Otherwise it lives on its home node.
-    pub fn is_replicated(&self) -> bool {
-        match self.kind {
-            QueueKind::Quorum | QueueKind::Stream => true,
-            QueueKind::Classic => !self.members.is_empty() && self.conversion().handover.is_none(),
-            QueueKind::MqttQos0 => false,
-        }
     }
 }

@@ -33,7 +33,6 @@ use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_raft::driver::{ChangeError, MemberChange, Removal};
 use warren_raft::runtime::Host;
 use warren_raft::transport::Transport;
-use warren_replication::placement::model::hosts;
 use warren_replication::placement::new_group;
 use warren_replication::replicas::AT_ONCE;
 
@@ -81,9 +80,7 @@ impl NodeRemoval {
     /// Quorum queues with a member on a node.
     pub fn queues_with_member(&self, node: NodeId) -> Vec<Arc<QueueTarget>> {
         let view = self.metadata.projections().load();
-        let has = |target: &&Arc<QueueTarget>| {
-            target.is_replicated() && target.members().iter().any(|member| member.node == node)
-        };
+        let has = |target: &&Arc<QueueTarget>| target.location().is_group() && target.record().is_on(node);
         view.queues().filter(has).cloned().collect()
     }
 
@@ -91,7 +88,7 @@ impl NodeRemoval {
     fn queues_alone_on(&self, node: NodeId) -> Vec<Arc<Stored<Queue>>> {
         let alone = |queue: &Queue| match queue.exclusive_owner {
             Some(owner) if owner.node == node => true,
-            _ => !queue.is_replicated() && queue.home == node,
+            _ => queue.location().sole_node() == Some(node),
         };
         self.metadata.queues().into_iter().filter(|queue| alone(queue)).collect()
     }
@@ -270,7 +267,7 @@ impl NodeRemoval {
 
             // End the node's maintenance mode only after its removal, or it would open its listeners again.
             self.metadata.write(NodeMaintenance::delete(name)).await.map_err(unfinished)?;
-            let queues = remaining.iter().filter(|queue| hosts(queue).contains(&node)).count();
+            let queues = remaining.iter().filter(|queue| queue.is_on(node)).count();
             tracing::info!(node = *name, queues, "node removed from the cluster");
         }
         Ok(())

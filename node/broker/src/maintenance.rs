@@ -169,7 +169,7 @@ impl Maintenance {
     pub fn led_queues(&self) -> Vec<Arc<QueueTarget>> {
         let view = self.metadata.projections().load();
         let led = |t: &&Arc<QueueTarget>| {
-            t.is_replicated() && self.queues.role(t.group).is_some_and(|role| role != Role::Follower)
+            t.location().is_group() && self.queues.role(t.group).is_some_and(|role| role != Role::Follower)
         };
         view.queues().filter(led).cloned().collect()
     }

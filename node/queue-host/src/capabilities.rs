@@ -8,8 +8,6 @@ use warren_metastore::records::QueueKind;
 /// The features of a queue type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capabilities {
-    /// It is a Raft group with members and an elected leader. Otherwise it lives on its home node alone.
-    pub replicated: bool,
     /// It may be exclusive, auto-delete, non-durable or server-named.
     pub temporary: bool,
     /// `queue.delete` honours `if-unused` and `if-empty`.
@@ -23,12 +21,10 @@ impl Capabilities {
     pub const fn of(kind: QueueKind) -> Self {
         match kind {
             QueueKind::Classic | QueueKind::MqttQos0 => {
-                Self { replicated: false, temporary: true, conditional_delete: true, global_qos: true }
+                Self { temporary: true, conditional_delete: true, global_qos: true }
             }
             QueueKind::Stream => Self { conditional_delete: true, ..Self::of(QueueKind::Quorum) },
-            QueueKind::Quorum => {
-                Self { replicated: true, temporary: false, conditional_delete: false, global_qos: false }
-            }
+            QueueKind::Quorum => Self { temporary: false, conditional_delete: false, global_qos: false },
         }
     }
 }

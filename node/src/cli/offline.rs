@@ -91,10 +91,7 @@ pub(super) fn force_standalone(call: &Call) -> Exit {
 /// Names the durable queues of which the node has no copy.
 fn warn_of_lost_queues(config: &Configuration, data: &DataDir) {
     let me = NodeId::of_name(config.node.as_str());
-    let is_here = |queue: &Queue| match queue.is_replicated() {
-        true => queue.members.iter().any(|member| member.node == me),
-        false => queue.home == me,
-    };
+    let is_here = |queue: &Queue| queue.is_on(me);
     match read(config, data) {
         Ok(stopped) => {
             for queue in stopped.queues.iter().filter(|queue| queue.durable && !is_here(queue)) {

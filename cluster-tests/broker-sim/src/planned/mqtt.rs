@@ -138,7 +138,7 @@ impl Topic {
     /// The status of the only node of the stored session's queue.
     fn home_status(&self, asked: usize) -> Option<Status> {
         let (broker, _) = self.world.nodes[asked].borrow().broker()?;
-        let home = broker.metadata().queue_target("/", &session_queue(self.name))?.sole_node()?;
+        let home = broker.metadata().queue_target("/", &session_queue(self.name))?.location().sole_node()?;
         Some(self.world.nodes[crate::node::number(home)?].borrow().status())
     }
 

@@ -87,7 +87,7 @@ impl Broker {
     fn may_answer(&self, group: GroupId) -> bool {
         let Some(queue) = self.metadata.queue_of_group(group) else { return false };
         let reachable = queue.members.iter().filter(|member| self.metadata.is_up(member.node)).count();
-        if queue.is_replicated() { 2 * reachable > queue.members.len() } else { self.metadata.is_up(queue.home) }
+        if queue.location().is_group() { 2 * reachable > queue.members.len() } else { self.metadata.is_up(queue.home) }
     }
 
     async fn ask_leaders(&self, groups: &[GroupId], found: &mut Backlogs) {

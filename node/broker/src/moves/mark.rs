@@ -14,7 +14,7 @@ pub async fn queue_mark(broker: &Broker, queue: &QueueTarget) -> Result<Option<Q
     let stats = broker.queue_stats(queue, QUEUE_TIMEOUT).await?;
     let mark = QueueMark {
         queue: Some(queue.group.0),
-        is_replicated: queue.is_replicated(),
+        is_replicated: queue.location().is_group(),
         depth: stats.messages(),
         has_consumers: stats.consumer_count() > 0,
         ..QueueMark::default()

@@ -6,10 +6,9 @@ use warren_cluster::events::{Attributed, Importance};
 use warren_cluster::metadata::{Metadata, WriteError};
 use warren_error::{BrokerError, Precondition, Refusal, no_exchange, no_queue};
 use warren_metastore::projections::{MAX_HASH_WORDS, MAX_WEIGHT, binding_selector, binding_weight, hash_words};
-use warren_metastore::records::{Balancing, Binding, DestinationKind, Exchange, ExchangeKind};
+use warren_metastore::records::{Balancing, Binding, DestinationKind, Exchange, ExchangeKind, QueueKind};
 use warren_metastore::tree::{AbortCode, MetaError};
 use warren_proto::table::{FieldTable, TableRef};
-use warren_queue_host::capabilities::Capabilities;
 
 use super::arguments::show;
 use super::exchange::bare;
@@ -190,9 +189,10 @@ fn check_weight(spec: &BindingSpec) -> Result<(), BrokerError> {
 }
 
 fn check_local_random(metadata: &Metadata, vhost: &str, spec: &BindingSpec) -> Result<(), BrokerError> {
-    let replicated =
-        metadata.queue_target(vhost, &spec.destination).is_some_and(|queue| Capabilities::of(queue.kind).replicated);
-    if spec.kind == DestinationKind::Queue && !replicated && spec.key.is_empty() {
+    // The rule goes by the type, as in RabbitMQ, since a classic queue can gain and lose its replicas.
+    let queue = metadata.queue_target(vhost, &spec.destination);
+    let has_wrong_type = queue.is_some_and(|queue| matches!(queue.kind, QueueKind::Quorum | QueueKind::Stream));
+    if spec.kind == DestinationKind::Queue && !has_wrong_type && spec.key.is_empty() {
         return Ok(());
     }
     Err(Precondition::LocalRandomBinding { exchange: spec.source.to_string() }.into())

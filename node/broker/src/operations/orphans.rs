@@ -143,7 +143,7 @@ impl Topology {
     pub(crate) async fn delete_own_dead_queues(&self) -> HashSet<GroupId> {
         let dead = |queue: &Queue| match queue.exclusive_owner {
             Some(owner) => owner.node == self.me && owner.incarnation != self.sessions.incarnation(),
-            None => !queue.is_replicated() && queue.home == self.me && !queue.durable,
+            None => !queue.location().is_group() && queue.home == self.me && !queue.durable,
         };
         self.delete_orphans(self.metadata.queues().into_iter().filter(|queue| dead(queue)).collect()).await
     }

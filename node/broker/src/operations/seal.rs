@@ -91,7 +91,7 @@ impl Topology {
             }
 
             let mut nodes: Vec<NodeId> = record.members.iter().map(|member| member.node).collect();
-            nodes.extend(target.sole_node());
+            nodes.extend(target.location().sole_node());
             let replicas = nodes.len();
             let informed = if deletion == Deletion::IfEmpty || Defect::UnsyncedSeal.is_injected() {
                 self.metadata.await_revision(nodes, record.mod_revision, timeout).await.map_err(failed)?

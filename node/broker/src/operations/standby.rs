@@ -50,7 +50,7 @@ impl Broker {
         };
         let placed = self.topology.new_queue_on(home, &original.vhost, &original.user, kind, &spec, None);
 
-        if original.is_replicated() {
+        if original.location().is_group() {
             Queue { group: original.group, ..placed }
         } else {
             // An unreplicated copy gets a new group id, so that it never picks up old messages of the original from a

@@ -71,7 +71,7 @@ impl Metadata {
         if !self.is_legacy() {
             return Authority::Decide;
         }
-        let Some(queue) = self.queue_of_group(group).filter(|queue| queue.is_replicated()) else {
+        let Some(queue) = self.queue_of_group(group).filter(|queue| queue.location().is_group()) else {
             return Authority::Decide;
         };
 

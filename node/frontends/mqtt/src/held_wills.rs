@@ -28,7 +28,7 @@ pub fn hold(broker: &Arc<Broker>, vhost: &str, route: &mut Route, will: &Message
     if !broker.metadata().is_standby_vhost(vhost) || role(broker) != StandbyRole::Yielding {
         return;
     }
-    let must_wait = |queue: &QueueTarget| !queue.is_replicated() && queue.record().exclusive_owner.is_none();
+    let must_wait = |queue: &QueueTarget| !queue.location().is_group() && queue.record().exclusive_owner.is_none();
     let queues: Vec<_> = route.queues.iter().filter(|queue| must_wait(queue)).cloned().collect();
     if queues.is_empty() {
         return;

@@ -128,8 +128,9 @@ fn write_disk_traffic(page: &mut Page, selection: &Selection, broker: &Broker, l
     let view = broker.metadata().projections().load();
     let row = |(group, _): &(GroupId, QueueStats)| {
         // Only the classic store counts this traffic, so a replicated queue would always show zero.
-        let queue =
-            view.queue_of_group(*group).filter(|queue| queue.kind == QueueKind::Classic && !queue.is_replicated())?;
+        let queue = view
+            .queue_of_group(*group)
+            .filter(|queue| queue.kind == QueueKind::Classic && !queue.location().is_group())?;
         Some((labels_of(selection, queue)?, broker.classic().disk_traffic(Some(*group))))
     };
     let rows = if selection.is_aggregated() {

@@ -6,7 +6,6 @@ use warren_metastore::records::MqttShare;
 use warren_proto::ids::NodeId;
 
 use super::hosts::QueueHosts;
-use crate::capabilities::Capabilities;
 
 impl Host for QueueHosts {
     /// Whether a deprecated feature is in use, where that can be told.
@@ -20,7 +19,7 @@ impl Host for QueueHosts {
         }
     }
 
-    /// Quorum queues with a member here, and nodes, that are below a machine version.
+    /// Raft groups with a member here, and nodes, that are below a machine version.
     fn behind(&self, version: u16) -> Behind {
         let nodes = self.metadata.nodes();
         let name =
@@ -30,7 +29,7 @@ impl Host for QueueHosts {
             ..Behind::default()
         };
 
-        for queue in self.metadata.queues().into_iter().filter(|queue| Capabilities::of(queue.kind).replicated) {
+        for queue in self.metadata.queues().into_iter().filter(|queue| queue.location().is_group()) {
             let Some(status) = self.quorum.status(queue.group).filter(|status| status.version.0 < version) else {
                 continue;
             };

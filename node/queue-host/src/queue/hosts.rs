@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_cluster::metadata::{Metadata, Observer};
 use warren_env::time::Instant;
 use warren_metastore::projections::QueueTarget;
-use warren_metastore::records::{Delta, Queue, QueueKind};
+use warren_metastore::records::{Delta, Location, Queue, QueueKind};
 use warren_proto::ids::{GroupId, Incarnation, MachineVersion, NodeId};
 use warren_queues::quorum::{MV9, Overflow};
 use warren_raft::driver::{GroupSpec, GroupStatus, OpenError};
@@ -48,11 +48,12 @@ impl QueueHosts {
     /// Starts this node's part of a queue, unless it is running.
     #[warren_env::boxed]
     pub async fn start(&self, queue: &Queue) {
-        match queue.kind {
-            QueueKind::Classic if !queue.members.is_empty() => self.start_member(queue).await,
-            QueueKind::Classic if queue.home == self.me => self.classic.start(queue.group),
-            QueueKind::Classic | QueueKind::MqttQos0 => {}
-            QueueKind::Quorum | QueueKind::Stream => self.start_member(queue).await,
+        match queue.location() {
+            Location::Group | Location::Converting(_) => self.start_member(queue).await,
+            Location::Local(home) if home == self.me && queue.kind == QueueKind::Classic => {
+                self.classic.start(queue.group)
+            }
+            Location::Local(_) => {}
         }
     }
 
@@ -151,7 +152,7 @@ impl QueueHosts {
 
     /// The leader of a queue, if this node knows it.
     pub fn leader_of(&self, target: &QueueTarget) -> Option<NodeId> {
-        target.sole_node().or_else(|| self.quorum.leader(target.group))
+        target.location().sole_node().or_else(|| self.quorum.leader(target.group))
     }
 
     /// A peer became reachable.
@@ -312,7 +313,7 @@ impl LocalQueues for QueueHosts {
 
 impl QueueLocator for QueueHosts {
     fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId> {
-        match target.sole_node() {
+        match target.location().sole_node() {
             Some(home) => self.queue_transport.is_up(home).then_some(home),
             None => self.find_member(target, member),
         }
@@ -326,7 +327,7 @@ impl QueueLocator for QueueHosts {
         // An exclusive queue that is about to be deleted by an eviction does not count as lost. Publishes wait for the
         // deletion and then complete without that queue. A refusal would make publishers resend messages that all other
         // queues already have.
-        target.sole_node().is_some_and(|home| self.queue_transport.is_gone(home))
+        target.location().sole_node().is_some_and(|home| self.queue_transport.is_gone(home))
             && !self.queue_transport.is_being_evicted(target)
     }
 

@@ -43,7 +43,7 @@ pub async fn run(hosts: Arc<QueueHosts>, may_grow: Arc<Notify>) {
         // Tell the classic host about every queue, because a queue that is being converted may run there or as a Raft
         // group.
         candidates.iter().for_each(|(queue, ..)| hosts.classic.reconfigure(queue.group));
-        candidates.retain(|(queue, ..)| !queue.record().members.is_empty());
+        candidates.retain(|(queue, ..)| !queue.location().is_local());
         if !candidates.is_empty() {
             may_grow.notify_one();
             hosts.notify_members(candidates).await;
@@ -77,9 +77,9 @@ impl QueueHosts {
     /// Emits the policy events of the queues that this node leads, so that only one node reports each queue.
     fn report_policies(&self, candidates: &[Candidate]) {
         for (queue, before, now) in candidates {
-            let leads = match queue.is_replicated() {
-                true => self.quorum.role(queue.group) == Some(Role::Leader),
-                false => queue.home == self.me,
+            let leads = match queue.location() {
+                Location::Group => self.quorum.role(queue.group) == Some(Role::Leader),
+                Location::Local(home) | Location::Converting(home) => home == self.me,
             };
             if leads {
                 let [before, now] = [before, now].map(|policies| policies.of_queue(&queue.name, queue.kind));

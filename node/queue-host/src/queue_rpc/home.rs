@@ -73,7 +73,10 @@ impl QueueRouter {
     pub fn waits_for_home(&self, target: &QueueTarget, since: Instant) -> bool {
         target.kind == QueueKind::Classic
             && (since.elapsed() < CRASH_WAIT || self.is_paused(target))
-            && target.sole_node().is_some_and(|home| home != self.me && !self.stopped.0.lock().contains(&home))
+            && target
+                .location()
+                .sole_node()
+                .is_some_and(|home| home != self.me && !self.stopped.0.lock().contains(&home))
     }
 
     /// Whether a queue is transient and its node's process seems to have exited. A firewall can make a live node look
@@ -84,7 +87,7 @@ impl QueueRouter {
             transport.is_evicted(home)
                 && (transport.transport.has_exited(home) || self.stopped.0.lock().contains(&home))
         };
-        target.sole_node().is_some_and(has_ended) && !target.record().durable
+        target.location().sole_node().is_some_and(has_ended) && !target.record().durable
     }
 
     /// Waits after a request has failed because its queue's node is down. Returns whether to try again.
@@ -97,7 +100,7 @@ impl QueueRouter {
 
         while self.waits_for_home(target, since) {
             tokio::time::sleep(POLL).await;
-            if target.sole_node().is_none_or(|home| self.queue_transport.is_up(home))
+            if target.location().sole_node().is_none_or(|home| self.queue_transport.is_up(home))
                 || !self.metadata.has_queue(target.group)
                 || self.has_ended_with_home(target)
             {

@@ -142,7 +142,7 @@ impl QueueRouter {
     /// Whether a queue lacks its node or its majority only because of nodes that are suspected or expected back from a
     /// restart. Both conditions end within `net_ticktime`.
     pub fn is_paused(&self, target: &QueueTarget) -> bool {
-        if let Some(home) = target.sole_node() {
+        if let Some(home) = target.location().sole_node() {
             return self.queue_transport.status(home) == PeerStatus::Suspected
                 || self.home_status(target) == HomeStatus::Restarting;
         }
@@ -153,13 +153,13 @@ impl QueueRouter {
     pub(crate) fn has_lost_majority(&self, target: &QueueTarget) -> bool {
         let members = target.members();
         let may_return = |node| self.is_expected_back(node) || !self.queue_transport.is_gone(node);
-        target.sole_node().is_none()
+        target.location().sole_node().is_none()
             && members.iter().filter(|member| may_return(member.node)).count() <= members.len() / 2
     }
 
     /// Whether a queue lacks its node or its majority, for whatever reason.
     pub(crate) fn is_absent(&self, target: &QueueTarget) -> bool {
-        if let Some(home) = target.sole_node() {
+        if let Some(home) = target.location().sole_node() {
             return !self.queue_transport.is_up(home) || self.is_expected_back(home);
         }
         let members = target.members();
@@ -266,7 +266,7 @@ impl QueueRouter {
     #[warren_env::boxed]
     pub async fn settled_stats(&self, target: &QueueTarget, timeout: Duration) -> Result<QueueStats, BrokerError> {
         let stats = self.queue_stats(target, timeout).await?;
-        if stats.unacknowledged == 0 || !target.is_replicated() {
+        if stats.unacknowledged == 0 || !target.location().is_group() {
             return Ok(stats);
         }
         Ok(self.linearizable_stats(target, timeout).await?.map_or(stats, |(_, settled)| settled))
@@ -347,7 +347,7 @@ impl QueueRouter {
                     Err(_) if until.elapsed() > ATTEMPT_TIMEOUT => deadline += until.elapsed(),
                     Ok(Err(_)) | Err(_) => {}
                 }
-            } else if !target.is_replicated()
+            } else if !target.location().is_group()
                 && (self.home_is_lost(target) || began.elapsed() >= timeout.min(QUEUE_TIMEOUT))
             {
                 return Err(home_is_down(target));

@@ -255,7 +255,7 @@ impl QueueHosts {
     /// the queue or this record.
     pub(crate) fn note_placement(&self, queue: &Queue) {
         let revision = self.metadata.projections().peek().applied().0;
-        if !queue.members.is_empty() && queue.kind != QueueKind::Stream {
+        if !queue.location().is_local() && queue.kind != QueueKind::Stream {
             let nodes = queue.members.iter().map(|member| member.node.0).collect();
             self.groups.standby.placements.add(nodes, revision);
         } else if queue.kind == QueueKind::Classic && queue.durable {
@@ -280,7 +280,7 @@ impl QueueHosts {
 }
 
 fn replicated_groups(view: &View) -> BTreeSet<u64> {
-    view.queues().filter(|queue| queue.is_replicated()).map(|queue| queue.group.0).collect()
+    view.queues().filter(|queue| queue.location().is_group()).map(|queue| queue.group.0).collect()
 }
 
 fn drain_of(machine: &GroupMachine) -> Option<Drain> {

@@ -93,7 +93,7 @@ impl QueueHosts {
         let mut outflows = BTreeMap::new();
         for (group, reports) in by_group {
             let Some(mut outflow) = combine(&reports) else { continue };
-            outflow.targets.retain(|target| queue(target).is_none_or(|queue| queue.is_replicated()));
+            outflow.targets.retain(|target| queue(target).is_none_or(|queue| queue.location().is_group()));
             if Defect::ForgetDeleted.is_injected() {
                 outflow.targets.clear();
             }

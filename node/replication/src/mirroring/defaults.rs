@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use warren_cluster::metadata::WriteError;
 use warren_cluster::metadata::batch::{FEW, Item, write_all};
-use warren_metastore::records::{Queue, Stored};
+use warren_metastore::records::{Location, Queue, Stored};
 use warren_raft::machine::Role;
 
 use super::{Mirroring, SCAN_INTERVAL};
@@ -55,9 +55,9 @@ impl Mirroring {
     }
 
     fn lacks_default(&self, queue: &Queue) -> bool {
-        let is_served_here = || match queue.is_replicated() {
-            true => self.queues.role(queue.group) == Some(Role::Leader),
-            false => queue.home == self.me,
+        let is_served_here = || match queue.location() {
+            Location::Group => self.queues.role(queue.group) == Some(Role::Leader),
+            Location::Local(home) | Location::Converting(home) => home == self.me,
         };
         takes_default_replicas(queue)
             && queue.default_replicas().is_none()

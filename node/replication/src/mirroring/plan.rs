@@ -1,6 +1,6 @@
 //! Decides what a classic queue needs next.
 
-use warren_metastore::records::{Handover, Member, Queue, QueueKind};
+use warren_metastore::records::{Handover, Location, Member, Queue, QueueKind};
 use warren_policy::Mirrors;
 use warren_proto::ids::{MemberUid, NodeId};
 use warren_raft::log_store::{MemberRole, Membership};
@@ -28,18 +28,17 @@ impl Mirroring {
         if queue.kind != QueueKind::Classic || self.metadata.is_standby_vhost(&queue.vhost) {
             return None;
         }
-        if queue.is_replicated() {
-            let status =
-                self.queues.status(queue.group).filter(|status| status.role == Role::Leader && !is_moving(queue))?;
-            return self.member_step(queue, &status.membership, lost);
+        match queue.location() {
+            Location::Group => {
+                let status = self.queues.status(queue.group);
+                let status = status.filter(|status| status.role == Role::Leader && !is_moving(queue))?;
+                return self.member_step(queue, &status.membership, lost);
+            }
+            Location::Local(home) | Location::Converting(home) if home != self.me => return None,
+            Location::Converting(_) => return Some(Step::Recover),
+            Location::Local(_) => {}
         }
 
-        if queue.home != self.me {
-            return None;
-        }
-        if queue.conversion().handover.is_some() {
-            return Some(Step::Recover);
-        }
         self.placer.wanted_mirrors(queue)?;
         // Wait until the supervisor has deleted the member that an earlier conversion left, or it could delete the new
         // member instead.

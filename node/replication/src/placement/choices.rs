@@ -33,7 +33,7 @@ impl Placer {
 
         let mut leaders: HashMap<NodeId, usize> = HashMap::new();
         for target in self.metadata.projections().load().queues().filter(|target| target.kind == kind) {
-            let known = target.sole_node().or_else(|| self.queues.leader(target.group));
+            let known = target.location().sole_node().or_else(|| self.queues.leader(target.group));
             if let Some(leader) = known.or_else(|| target.record().leader) {
                 *leaders.entry(leader).or_default() += 1;
             }

@@ -53,7 +53,7 @@ impl Placer {
             _ if queue.exclusive_owner.is_some() => None,
             Some(Mirrors::Exactly(1)) => None,
             // While mirroring is disabled, a policy mirrors no further queue, but queues that have replicas keep them.
-            Some(mirrors) if !queue.members.is_empty() || check_enabled(&self.flags, &self.metadata).is_ok() => {
+            Some(mirrors) if !queue.location().is_local() || check_enabled(&self.flags, &self.metadata).is_ok() => {
                 Some(mirrors)
             }
             _ => self.default_mirrors(queue),
@@ -80,7 +80,7 @@ impl Placer {
     /// node, because only a log can be copied back to that primary.
     fn is_promoted_copy(&self, queue: &Queue) -> bool {
         let was_followed = |origin: StandbyOrigin| origin.followed_vhosts.iter().any(|name| **name == *queue.vhost);
-        queue.is_replicated() && StandbyOrigin::get(&self.metadata.tree()).is_ok_and(was_followed)
+        queue.location().is_group() && StandbyOrigin::get(&self.metadata.tree()).is_ok_and(was_followed)
     }
 
     /// The feature flag without which no queue is replicated by default, unless it is enabled.
@@ -98,7 +98,7 @@ impl Placer {
     /// Whether a durable queue has one copy, although the cluster has the nodes for more and nobody chose that.
     pub fn lacks_default_replicas(&self, queue: &Queue) -> bool {
         takes_default_replicas(queue)
-            && !queue.is_replicated()
+            && !queue.location().is_group()
             && queue.default_replicas().unwrap_or(self.config.classic_replicas) > 1
             && self.has_nodes_for_replicas()
             && self.mirrors_by_policy(queue) != Some(Mirrors::Exactly(1))

@@ -19,11 +19,6 @@ const ZONE_POLICY_KEY: &str = "member-placement-tag";
 /// The size that a queue asks for if it wants a replica on every node.
 pub const ALL_NODES: usize = usize::MAX;
 
-/// The nodes that have a queue's messages.
-pub fn hosts(queue: &Queue) -> Vec<NodeId> {
-    if queue.members.is_empty() { vec![queue.home] } else { queue.members.iter().map(|member| member.node).collect() }
-}
-
 impl Placer {
     /// The zones by the tag that the policies name, else the arguments, else this node's configuration.
     pub fn zones_by(&self, arguments: &FieldTable, policies: &Definition) -> Zones {
@@ -120,7 +115,7 @@ impl Placer {
     /// Describes a queue for the planner, leaving its size in bytes unset.
     pub(crate) fn model_group(&self, queue: &Queue) -> Group {
         let (arguments, policies) = self.settings_of(queue);
-        let members = hosts(queue);
+        let members = queue.nodes();
 
         // Ignore mirroring policies on a standby, where they name the nodes of the primary.
         let follows_policy = queue.kind == QueueKind::Classic && !self.metadata.is_standby_vhost(&queue.vhost);

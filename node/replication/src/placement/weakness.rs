@@ -3,7 +3,6 @@
 use warren_metastore::records::{Queue, QueueKind};
 use warren_proto::ids::NodeId;
 
-use super::model::hosts;
 use super::planner::Zones;
 use super::{Placer, REDUNDANT};
 
@@ -24,7 +23,7 @@ impl Placer {
     /// Judges a replicated queue by its record and the nodes that stay. One that is being moved, or is about to be,
     /// passes.
     pub fn weakness(&self, queue: &Queue) -> Option<Weakness> {
-        let members = hosts(queue);
+        let members = queue.nodes();
         let leaving = self.leaving_nodes();
         if queue.replica_move().is_some() || members.iter().any(|node| leaving.contains(node)) {
             return None;

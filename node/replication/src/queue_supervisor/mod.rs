@@ -57,13 +57,13 @@ pub struct Changes(pub mpsc::UnboundedSender<QueueChange>);
 impl Observer for Changes {
     fn queue_changed(&self, delta: &Delta<Queue>) {
         // Both the old and the new record count, since a classic queue gains and loses its members with a policy.
-        let has_members = delta.old.iter().chain(&delta.new).any(|queue| !queue.members.is_empty());
+        let has_members = delta.old.iter().chain(&delta.new).any(|queue| !queue.location().is_local());
         let send = |change: fn(GroupId) -> QueueChange, queue: Option<&Stored<Queue>>| {
             if let Some(queue) = queue.filter(|_| has_members) {
                 let _ = self.0.send(change(queue.group));
             }
         };
-        if let Some(queue) = delta.removed().filter(|queue| !queue.members.is_empty()) {
+        if let Some(queue) = delta.removed().filter(|queue| !queue.location().is_local()) {
             let _ = self.0.send(QueueChange::Deleted(Box::new(queue.record.clone())));
         }
         // A standby's placeholder gets a new group when it moves, which its new node has to start.

@@ -12,7 +12,7 @@ impl QueueSupervisor {
     /// Replaces this node's members whose data is lost or corrupt, and repeats the addition of those that their groups
     /// do not know yet.
     pub(super) async fn complete_members(&self) {
-        let quorum = self.metadata.queues().into_iter().filter(|q| q.is_replicated());
+        let quorum = self.metadata.queues().into_iter().filter(|q| q.location().is_group());
         // Concurrently, so that a queue without a leader does not hold up the others.
         stream::iter(quorum)
             .for_each_concurrent(AT_ONCE, |queue| async move { self.complete_member(&queue).await })

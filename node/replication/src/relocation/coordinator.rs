@@ -20,7 +20,6 @@ use super::proposal::{PlannedMove, Proposal, describe};
 use super::survey::Survey;
 use super::window::MoveWindow;
 use crate::placement::REDUNDANT;
-use crate::placement::model::hosts;
 use crate::placement::planner::Move;
 use crate::replicas::{LedQueue, MemberError};
 
@@ -389,7 +388,7 @@ async fn balance_leaders(
     let mut led = Vec::new();
     for record in relocations.covered_queues(relocation) {
         let Some(queue) = relocations.metadata.queue_target(&record.vhost, &record.name) else { continue };
-        let mut voters = hosts(&record);
+        let mut voters = record.nodes();
         voters.retain(|node| !survey.is_non_voter(record.group, *node));
         if let Some((leader, _)) = survey.replicas(record.group).find(|(_, replica)| replica.leads) {
             voters.retain(|node| !absent.contains(node));

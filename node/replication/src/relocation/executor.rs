@@ -17,7 +17,6 @@ use warren_proto::ids::{GroupId, MemberUid, NodeId};
 
 use super::Relocations;
 use super::proposal::{Obstacle, PlannedMove, Proposal};
-use crate::placement::model::hosts;
 use crate::placement::new_group;
 use crate::placement::planner::{self, Goal};
 use crate::replicas::orders::Order;
@@ -43,7 +42,7 @@ impl Relocations {
     /// Notes a move in its queue's record, unless the queue has changed its nodes since the plan.
     pub(super) async fn begin_move(&self, planned: &PlannedMove) -> Result<(), MemberError> {
         let Some(queue) = self.metadata.queue_of_group(planned.queue.group) else { return Ok(()) };
-        if queue.replica_move().is_some() || hosts(&queue) != hosts(&planned.queue) {
+        if queue.replica_move().is_some() || queue.nodes() != planned.queue.nodes() {
             return Ok(());
         }
 
@@ -161,7 +160,7 @@ impl Relocations {
 
     /// Takes a step towards a complete replica on a node, and returns whether there is one.
     async fn copy_replica(&self, target: &QueueTarget, queue: &Queue, to: NodeId) -> Result<bool, MemberError> {
-        if !queue.is_replicated() || !self.queue_transport.is_up(to) {
+        if !queue.location().is_group() || !self.queue_transport.is_up(to) {
             return Ok(false);
         }
         let change = queue.replica_move();

@@ -10,7 +10,6 @@ use warren_proto::ids::{GroupId, NodeId};
 
 use super::Relocations;
 use super::survey::Survey;
-use crate::placement::model::hosts;
 use crate::placement::planner::{self, Goal, Group, Node, Shortage, State};
 
 /// Why a queue cannot leave a node.
@@ -101,12 +100,13 @@ pub(super) fn describe(queue: &Queue) -> String {
 
 /// Whether a queue would not outlast a restart of its node either.
 fn is_ephemeral(queue: &Queue) -> bool {
-    !queue.is_replicated() && (!queue.durable || queue.exclusive_owner.is_some() || queue.kind == QueueKind::MqttQos0)
+    !queue.location().is_group()
+        && (!queue.durable || queue.exclusive_owner.is_some() || queue.kind == QueueKind::MqttQos0)
 }
 
 /// The nodes of a queue once its move has ended. A copy for another relocation than this one will be undone.
 fn eventual_hosts(queue: &Queue, relocation: &Relocation) -> Vec<NodeId> {
-    let mut nodes = hosts(queue);
+    let mut nodes = queue.nodes();
     if let Some(change) = queue.replica_move().filter(|change| change.stage() != MoveStage::Restoring) {
         let is_abandoned = change.stage() == MoveStage::Copying && change.relocation != relocation.id;
         let stays = if is_abandoned || change.stage() == MoveStage::Undoing { Some(change.from) } else { change.to };
@@ -139,7 +139,7 @@ impl Relocations {
             queues.retain(|queue| {
                 let is_of_type =
                     has_type(queue.kind) || (queue.kind == QueueKind::Classic && has_type(QueueKind::Quorum));
-                queue.is_replicated() && is_of_type && vhosts.matches(&queue.vhost) && names.matches(&queue.name)
+                queue.location().is_group() && is_of_type && vhosts.matches(&queue.vhost) && names.matches(&queue.name)
             });
         }
         queues.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
@@ -167,12 +167,12 @@ impl Relocations {
         let is_rebalance = goal == Goal::Balance;
         let mut groups = Vec::new();
         for queue in
-            queues.iter().filter(|queue| is_rebalance || hosts(queue).iter().any(|node| leaving.contains(node)))
+            queues.iter().filter(|queue| is_rebalance || queue.nodes().iter().any(|node| leaving.contains(node)))
         {
             match self.obstacle(queue, &leaving, survey) {
                 _ if is_ephemeral(queue) => proposal.deleted.push(Arc::clone(queue)),
                 Some(_) if is_rebalance => {}
-                Some(Obstacle::OnlyCopy) if hosts(queue).iter().all(|node| relocation.accepts_loss_of(*node)) => {
+                Some(Obstacle::OnlyCopy) if queue.nodes().iter().all(|node| relocation.accepts_loss_of(*node)) => {
                     proposal.deleted.push(Arc::clone(queue));
                 }
                 Some(obstacle) => proposal.obstruct(obstacle, queue),
@@ -229,7 +229,7 @@ impl Relocations {
         // An unreplicated classic queue needs its size twice during a move, when it is in both a Raft log and a classic
         // store.
         let bytes = survey.bytes(queue.group);
-        let scratch = if queue.is_replicated() { 0 } else { bytes };
+        let scratch = if queue.location().is_group() { 0 } else { bytes };
         let group = self.placer.model_group(queue);
         Group { bytes, scratch, min_size: group.min_size.min(members.len()), members, ..group }
     }
@@ -259,8 +259,8 @@ impl Relocations {
 
     /// What keeps a queue where it is, whatever the other nodes have to offer.
     fn obstacle(&self, queue: &Stored<Queue>, leaving: &[NodeId], survey: &Survey) -> Option<Obstacle> {
-        let mut nodes = hosts(queue);
-        if !queue.is_replicated() && self.metadata.is_standby_vhost(&queue.vhost) {
+        let mut nodes = queue.nodes();
+        if !queue.location().is_group() && self.metadata.is_standby_vhost(&queue.vhost) {
             return (!Standby::is_placeholder(&self.metadata.tree(), queue)).then_some(Obstacle::ChangingRole);
         }
         if nodes.iter().all(|node| leaving.contains(node) && !self.queue_transport.is_up(*node)) {
@@ -272,7 +272,7 @@ impl Relocations {
             return Some(obstacle);
         }
         // During a handover the node itself watches its disk and memory.
-        if !queue.members.is_empty() {
+        if !queue.location().is_local() {
             return None;
         }
 

@@ -12,7 +12,6 @@ use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
 use super::Relocations;
-use crate::placement::model::hosts;
 
 /// The peer call that is answered with the pages of a [`Report`].
 const REPORT: Method<(), Report> = Method::new("placement/report", Codec::EMPTY, Codec::JSON);
@@ -126,7 +125,7 @@ impl Relocations {
                 let segments = self.router.streams().local_status(group).and_then(|stream| stream.extent);
                 let non_voters = status.membership.members.iter().filter(|member| member.role == MemberRole::NonVoter);
                 let record = self.metadata.queue_of_group(group).filter(|_| status.role != Role::Follower);
-                let listed = record.map(|record| hosts(&record)).unwrap_or_default();
+                let listed = record.map(|record| record.nodes()).unwrap_or_default();
                 let outsiders = listed.into_iter().filter(|node| status.membership.on_node(*node).is_none());
 
                 let replica = Replica {

@@ -253,7 +253,7 @@ impl Replicas {
         let found = Queue::get(&self.metadata.tree(), &target.vhost, &target.name);
         let stored = found.map_err(|e| MemberError::Metadata(e.to_string()))?;
         let stored = stored.filter(|queue| queue.group == target.group).ok_or(MemberError::NotFound)?;
-        if stored.is_replicated() { Ok(stored) } else { Err(MemberError::NotQuorum) }
+        if stored.location().is_group() { Ok(stored) } else { Err(MemberError::NotQuorum) }
     }
 
     /// Changes the members in a queue's record.

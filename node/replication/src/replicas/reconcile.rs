@@ -78,7 +78,7 @@ impl Replicas {
         &self,
         queues: Vec<Arc<Stored<Queue>>>,
     ) -> impl Iterator<Item = (Arc<Stored<Queue>>, GroupStatus)> {
-        let queues = queues.into_iter().filter(|q| q.is_replicated());
+        let queues = queues.into_iter().filter(|q| q.location().is_group());
         queues.filter_map(|queue| {
             let status = self.queues.status(queue.group)?;
             (status.role == Role::Leader && !status.membership.is_joint()).then_some((queue, status))

@@ -36,7 +36,7 @@ impl JobOwnership {
     /// Takes the queue from any earlier job. `None` for a dry run, which takes nothing, and for a queue without
     /// replicas, whose jobs are all in one node's registry.
     pub async fn take(broker: &Broker, queue: &Arc<QueueTarget>, job: &Job) -> Result<Option<Self>, JobError> {
-        if job.spec.dry_run || !queue.is_replicated() {
+        if job.spec.dry_run || !queue.location().is_group() {
             return Ok(None);
         }
 

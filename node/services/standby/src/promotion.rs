@@ -177,7 +177,7 @@ fn uncovered_queues_warning(broker: &Broker, vhosts: &[String]) -> Result<Option
 
     let queues = vhosts.iter().filter_map(|name| view.vhost(name)).flat_map(|vhost| vhost.queues());
     let mut names: Vec<String> = queues
-        .filter(|queue| !queue.is_replicated() && queue.create_revision.0 <= promoted_revision)
+        .filter(|queue| !queue.location().is_group() && queue.create_revision.0 <= promoted_revision)
         .map(|queue| format!("'{}' in vhost '{}'", queue.name, queue.vhost))
         .collect();
     names.sort_unstable();

@@ -84,7 +84,8 @@ pub fn groups(broker: &Broker) -> Vec<GroupId> {
     let view = broker.metadata().projections().load();
     let vhosts = Standby::vhosts(view.tree());
     let queues = vhosts.iter().filter_map(|name| view.vhost(name)).flat_map(|vhost| vhost.queues());
-    let mut groups: Vec<GroupId> = queues.filter(|queue| queue.is_replicated()).map(|queue| queue.group).collect();
+    let mut groups: Vec<GroupId> =
+        queues.filter(|queue| queue.location().is_group()).map(|queue| queue.group).collect();
     groups.sort_unstable();
     groups
 }

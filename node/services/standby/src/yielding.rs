@@ -51,7 +51,7 @@ async fn check_queues(broker: &Broker, scope: &Scope) -> Result {
             return Err(Error::DeletedQueueDrains { messages });
         };
         let vhost = queue.vhost.to_string();
-        if !queue.is_replicated() && scope.vhosts.contains(&vhost) {
+        if !queue.location().is_group() && scope.vhosts.contains(&vhost) {
             return Err(Error::Uncovered { vhost, queue: queue.name.to_string(), messages });
         }
     }
@@ -61,8 +61,10 @@ async fn check_queues(broker: &Broker, scope: &Scope) -> Result {
 fn uncovered(broker: &Broker, scope: &Scope) -> Vec<Arc<QueueTarget>> {
     let view = broker.metadata().projections().load();
     let queues = scope.vhosts.iter().filter_map(|name| view.vhost(name)).flat_map(|vhost| vhost.queues());
-    let mut queues: Vec<_> =
-        queues.filter(|queue| !queue.is_replicated() && queue.record().exclusive_owner.is_none()).cloned().collect();
+    let mut queues: Vec<_> = queues
+        .filter(|queue| !queue.location().is_group() && queue.record().exclusive_owner.is_none())
+        .cloned()
+        .collect();
     queues.sort_unstable_by_key(|queue| queue.group);
     queues
 }

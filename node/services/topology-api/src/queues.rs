@@ -115,7 +115,7 @@ async fn describe(broker: &Broker, target: &QueueTarget) -> Result<Document, Api
     let queue = target.record();
     let nodes = broker.metadata().nodes();
     let name_of = |id: NodeId| nodes.iter().find(|node| node.id == id).map(|node| node.name.to_string());
-    let home = queue.members.is_empty().then_some(queue.home);
+    let home = queue.location().is_local().then_some(queue.home);
     let replicas = queue.members.iter().map(|member| member.node).chain(home).filter_map(name_of);
     let mut fields = vec![
         ("name", Document::text(&queue.name)),

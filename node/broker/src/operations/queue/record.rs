@@ -8,7 +8,6 @@ use warren_metastore::records::{Definition, Member, Queue, QueueKind, SessionOwn
 use warren_policy::{LeaderLocator, Mirrors};
 use warren_proto::ids::{Incarnation, MemberUid, NodeId};
 use warren_proto::table::FieldTable;
-use warren_queue_host::capabilities::Capabilities;
 use warren_queue_host::queue::versions;
 use warren_queues::quorum::OLDEST_SERVED;
 use warren_replication::placement::model::ALL_NODES;
@@ -30,7 +29,8 @@ impl Topology {
         owner: Option<SessionOwner>,
     ) -> Queue {
         let policies = warren_policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
-        self.place_queue((self.choose_home(kind, spec, &policies), &policies), vhost, user, kind, spec, owner)
+        let queue = self.unplaced_queue(vhost, user, kind, spec, owner);
+        self.place_queue(self.choose_home(&queue, spec, &policies), queue, spec, &policies)
     }
 
     /// Like [`new_queue`](Self::new_queue), for an import whose `policies` are not stored yet.
@@ -43,15 +43,20 @@ impl Topology {
         spec: &QueueSpec,
     ) -> Queue {
         let policies = warren_policy::merged(&policies.of_queue(&spec.name, kind));
-        self.place_queue((self.choose_home(kind, spec, &policies), &policies), vhost, user, kind, spec, None)
+        let queue = self.unplaced_queue(vhost, user, kind, spec, None);
+        self.place_queue(self.choose_home(&queue, spec, &policies), queue, spec, &policies)
     }
 
-    fn choose_home(&self, kind: QueueKind, spec: &QueueSpec, policies: &Definition) -> NodeId {
+    fn choose_home(&self, queue: &Queue, spec: &QueueSpec, policies: &Definition) -> NodeId {
+        let kind = queue.kind;
+        let gets_group = || match kind {
+            QueueKind::Quorum | QueueKind::Stream => true,
+            QueueKind::Classic => self.place_mirrors(self.me, queue, policies).is_some(),
+            QueueKind::MqttQos0 => false,
+        };
         match warren_policy::leader_locator(&spec.arguments, policies).unwrap_or(self.config.queues.leader_locator) {
             LeaderLocator::Balanced if !spec.exclusive => self.placer.node_to_lead(kind),
-            LeaderLocator::ClientLocal
-                if Capabilities::of(kind).replicated && self.placer.drained_nodes().contains(&self.me) =>
-            {
+            LeaderLocator::ClientLocal if self.placer.drained_nodes().contains(&self.me) && gets_group() => {
                 self.placer.node_to_lead(kind)
             }
             LeaderLocator::Balanced | LeaderLocator::ClientLocal => self.me,
@@ -68,23 +73,18 @@ impl Topology {
         owner: Option<SessionOwner>,
     ) -> Queue {
         let policies = warren_policy::merged(&self.metadata.queue_policies(vhost, &spec.name, kind));
-        self.place_queue((home, &policies), vhost, user, kind, spec, owner)
+        self.place_queue(home, self.unplaced_queue(vhost, user, kind, spec, owner), spec, &policies)
     }
 
-    fn place_queue(
+    /// A record without its nodes.
+    fn unplaced_queue(
         &self,
-        (home, policies): (NodeId, &Definition),
         vhost: &Arc<str>,
         user: &Arc<str>,
         kind: QueueKind,
         spec: &QueueSpec,
         owner: Option<SessionOwner>,
     ) -> Queue {
-        // Choose another home if this one is being decommissioned. Exclusive and MQTT QoS 0 queues have to stay on
-        // their connection's node.
-        let is_leaving = !spec.exclusive && kind != QueueKind::MqttQos0 && self.placer.leaving_nodes().contains(&home);
-        let home = if is_leaving { self.placer.node_to_lead(kind) } else { home };
-
         let mut queue = Queue {
             vhost: Arc::clone(vhost),
             name: spec.name.as_str().into(),
@@ -100,6 +100,15 @@ impl Topology {
         if takes_default_replicas(&queue) {
             queue.set_default_replicas(self.config.queues.classic_replicas);
         }
+        queue
+    }
+
+    fn place_queue(&self, home: NodeId, mut queue: Queue, spec: &QueueSpec, policies: &Definition) -> Queue {
+        let kind = queue.kind;
+        // Choose another home if this one is being decommissioned. Exclusive and MQTT QoS 0 queues have to stay on
+        // their connection's node.
+        let is_leaving = !spec.exclusive && kind != QueueKind::MqttQos0 && self.placer.leaving_nodes().contains(&home);
+        let home = if is_leaving { self.placer.node_to_lead(kind) } else { home };
 
         let mut full_size = 0;
         let members = match kind {
@@ -128,7 +137,7 @@ impl Topology {
             queue.machine_version = self.version_for(&members);
             queue.members = members;
         }
-        if queue.is_replicated() {
+        if queue.location().is_group() {
             queue.set_preferred_leader(home);
         }
         if queue.members.len() < full_size {

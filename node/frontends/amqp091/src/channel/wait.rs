@@ -43,7 +43,7 @@ impl Wait {
         let now = Instant::now();
         let is_paused = |queue: &ShortStr| {
             let target = context.broker.metadata().queue_target(&context.caller.vhost, queue);
-            target.is_some_and(|target| !target.is_replicated() && context.broker.router().is_paused(&target))
+            target.is_some_and(|target| !target.location().is_group() && context.broker.router().is_paused(&target))
         };
         if let Reason::Order { queue, may_overtake: false, .. } = &self.reason
             && now + QUEUE_TIMEOUT / 2 >= self.deadline

@@ -117,7 +117,7 @@ pub fn view(call: &Call, rates: &Rates, queue: &QueueTarget, row: Option<Row>, d
     }
     if let Value::Object(fields) = &mut view {
         fields.append(&mut row.fields);
-        if !queue.is_replicated() {
+        if !queue.location().is_group() {
             fields.retain(|name, _| !matches!(name.as_str(), "leader" | "members" | "online"));
         }
     }

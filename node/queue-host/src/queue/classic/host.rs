@@ -110,7 +110,7 @@ impl ClassicHost {
     pub fn start(&self, group: GroupId) {
         // Do not start a queue that has Raft members. Only their log tells whether the group or the classic store has
         // its messages.
-        self.start_if(group, |queue| queue.members.is_empty());
+        self.start_if(group, |queue| queue.location().is_local());
     }
 
     pub(super) fn start_if(&self, group: GroupId, is_ours: impl Fn(&Queue) -> bool) {

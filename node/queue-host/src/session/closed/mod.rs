@@ -46,8 +46,7 @@ struct Destination {
 
 impl Destination {
     fn of(target: &QueueTarget) -> Self {
-        let members = || target.members().iter().map(|member| member.node).collect();
-        let mut nodes: Vec<NodeId> = target.sole_node().map_or_else(members, |home| vec![home]);
+        let mut nodes = target.nodes();
         nodes.sort_unstable();
         Destination { vhost: Arc::clone(&target.vhost), nodes }
     }

@@ -69,7 +69,7 @@ impl Load {
 }
 
 fn has_replica_on(queue: &QueueTarget, node: NodeId) -> bool {
-    queue.sole_node().map_or_else(|| queue.members().iter().any(|member| member.node == node), |home| home == node)
+    queue.record().is_on(node)
 }
 
 struct Slot {

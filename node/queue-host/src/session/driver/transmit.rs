@@ -113,7 +113,7 @@ impl Driver {
 
         // Widen the stream's window for a distant node, large messages or a slow disk, but to no more than half of the
         // node's budget, so that other streams still have room.
-        let is_local = stream.target().sole_node() == Some(self.router.me);
+        let is_local = stream.target().location().sole_node() == Some(self.router.me);
         let path_scale =
             if is_local { stream.pending().scale_for_sync() } else { self.router.queue_transport().window_scale() };
         let scale = path_scale.max(self.router.disk.window_scale());
@@ -135,7 +135,9 @@ impl Driver {
     /// Has a replicated queue's leader append the acknowledgements that it holds back for the next request. Call it
     /// after they were sent. Any other request ends that wait, so an empty one does, and its loss only costs time.
     pub fn expedite(&self, group: GroupId) {
-        let Some(stream) = self.streams.get(&group).filter(|stream| stream.target().is_replicated()) else { return };
+        let Some(stream) = self.streams.get(&group).filter(|stream| stream.target().location().is_group()) else {
+            return;
+        };
         let ends_with_ack = stream.pending().commands.iter().last().is_some_and(|command| command.commutes());
         if ends_with_ack && let Some(leader) = stream.leader() {
             self.router.queue_transport().to_queue(leader, ToQueue::new(group, self.id(), Vec::new()));

@@ -90,7 +90,7 @@ fn discount_stale(known: KnownLeader, to: ToSession) -> Option<ToSession> {
 impl OrderedStream {
     /// The leader that the stream last heard of. For an unreplicated queue, the default is the queue's only node.
     pub fn leader(&self) -> Option<NodeId> {
-        self.leader.node.or_else(|| self.target.sole_node())
+        self.leader.node.or_else(|| self.target.location().sole_node())
     }
 
     /// Takes a node that has replied or delivered outside the stream as the leader, unless one is known.
@@ -111,7 +111,7 @@ impl OrderedStream {
     pub(super) fn awaits_majority(&self, leader: NodeId, cluster: &dyn ClusterView) -> bool {
         self.last_request == 0
             && leader == self.session.node
-            && self.target.is_replicated()
+            && self.target.location().is_group()
             && cluster.is_paused(&self.target)
     }
 

@@ -66,7 +66,7 @@ impl OrderedStream {
         }
 
         let is_overdue = now >= *refusing_since.get_or_insert(now) + DECOUPLE_AFTER;
-        if is_overdue || self.target.sole_node().is_some_and(|home| !cluster.is_up(home)) {
+        if is_overdue || self.target.location().sole_node().is_some_and(|home| !cluster.is_up(home)) {
             self.decouple(events);
         }
     }

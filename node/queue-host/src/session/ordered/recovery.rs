@@ -124,7 +124,7 @@ impl OrderedStream {
     /// been lost while it was not.
     pub fn handle_node_up(&mut self, node: NodeId, now: Instant, events: &mut Events) {
         // Check both the last leader and the queue's only node. They can differ if the queue is no longer mirrored.
-        if self.is_closed() || ![self.leader(), self.target.sole_node()].contains(&Some(node)) {
+        if self.is_closed() || ![self.leader(), self.target.location().sole_node()].contains(&Some(node)) {
             return;
         }
 
@@ -261,7 +261,7 @@ impl OrderedStream {
     /// Refuses the first publishes to a queue that has had no majority for [`FIRST_LEADER_TIMEOUT`].
     fn check_first_contact(&mut self, due: Instant, now: Instant, cluster: &dyn ClusterView, events: &mut Events) {
         let Some(contact) = &mut self.recovery.first_contact else { return };
-        let is_waiting = self.buffer.publishes() > 0 && self.target.is_replicated();
+        let is_waiting = self.buffer.publishes() > 0 && self.target.location().is_group();
         if !is_waiting || now >= due + STALL || cluster.is_paused(&self.target) {
             contact.waiting_since = None;
             return;
@@ -287,7 +287,7 @@ impl OrderedStream {
     /// Whether another session can send this stream's publishes without duplicating or reordering them. The queue must
     /// certainly have received none of them, and no command may be ordered between them.
     pub fn has_only_unsent_publishes(&self) -> bool {
-        let all_refused = self.target.is_replicated()
+        let all_refused = self.target.location().is_group()
             && self.recovery.first_contact.as_ref().is_some_and(|contact| contact.attempts == 0);
         (self.buffer.unanswered().len() == 0 || all_refused)
             && self.buffer.commands.iter().all(|command| command.request == QueueRequest::Register)

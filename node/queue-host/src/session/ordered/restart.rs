@@ -47,7 +47,7 @@ impl OrderedStream {
 
         // For an unreplicated queue, keep the process id (`start`) that was recorded first. Overwriting it would hide a
         // restart that happened just after the check in `has_queue_restarted`.
-        let was_replicated = self.target.is_replicated();
+        let was_replicated = self.target.location().is_group();
         if was_replicated || self.recipient.is_none_or(|last| last.node != node || last.was_replicated) {
             self.recipient = Some(Recipient { node, start: cluster.start_of(node), was_replicated });
         }
@@ -57,13 +57,14 @@ impl OrderedStream {
     /// that has stayed replicated, whose log keeps those numbers.
     pub(super) fn has_queue_restarted(&self, cluster: &dyn ClusterView) -> bool {
         let Some(Recipient { node, start, was_replicated }) = self.recipient else { return false };
-        if self.buffer.publishes() == 0 || (was_replicated && self.target.is_replicated()) {
+        if self.buffer.publishes() == 0 || (was_replicated && self.target.location().is_group()) {
             return false;
         }
 
         // A queue that has moved while the stream was idle may have restarted on its new node unnoticed. With no publish in
         // doubt, a new sequence is always safe.
-        let has_moved = self.buffer.unanswered().len() == 0 && self.target.sole_node().is_some_and(|home| home != node);
+        let has_moved =
+            self.buffer.unanswered().len() == 0 && self.target.location().sole_node().is_some_and(|home| home != node);
         has_moved || start.is_some_and(|start| cluster.start_of(node).is_some_and(|current| current != start))
     }
 
@@ -73,7 +74,9 @@ impl OrderedStream {
         if self.target.kind != QueueKind::Classic || !self.buffer.has_unsent_publishes() {
             return u64::MAX;
         }
-        let Some(home) = self.target.sole_node().filter(|home| *home != self.session.node) else { return u64::MAX };
+        let Some(home) = self.target.location().sole_node().filter(|home| *home != self.session.node) else {
+            return u64::MAX;
+        };
         let Some(permit) = cluster.publish_permit(home) else { return self.buffer.high_water() };
         self.permit = Some(permit);
         u64::MAX

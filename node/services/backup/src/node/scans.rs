@@ -193,7 +193,7 @@ impl Node {
     /// Keeps the messages whose acknowledgements have reached the leader out of the scan that follows. A queue that
     /// cannot write, as on a full disk, is scanned all the same.
     async fn await_settlements(&self, target: &QueueTarget) {
-        if target.is_replicated() && !self.broker.metadata().is_standby_vhost(&target.vhost) {
+        if target.location().is_group() && !self.broker.metadata().is_standby_vhost(&target.vhost) {
             let _ = self.broker.router().settled_stats(target, SETTLE_TIMEOUT).await;
         }
     }

@@ -74,7 +74,7 @@ impl<'a> Verdict<'a> {
         self.outages.extend(health.groups.iter().filter_map(|group| Some((group.group, health.outage(group)?))));
 
         for queue in &suspects {
-            let Some(home) = queue.sole_node() else { continue };
+            let Some(home) = queue.location().sole_node() else { continue };
             let is_silent = peers::is_up(broker, home) && self.report.missing.contains(&peers::name(broker, home));
             // An exclusive queue begins and ends with its connection, a moment apart from its record in the metadata.
             let comes_or_goes = |outage| outage == Outage::NoLeader && queue.record().exclusive_owner.is_some();

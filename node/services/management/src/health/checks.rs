@@ -134,7 +134,7 @@ pub async fn mirror_sync_critical(process: &dyn Process) -> Result<Vec<Affected>
     let view = broker.metadata().projections().load();
     // A queue that waits for its default replicas does not count. It may wait for room, or for this drained node to
     // return, and a stop that awaits this check would then never begin.
-    let unconverted = view.queues().filter(|queue| queue.sole_node() == Some(broker.me()));
+    let unconverted = view.queues().filter(|queue| queue.location().sole_node() == Some(broker.me()));
     let by_policy = unconverted.filter(|queue| !broker.placer().follows_default(&queue.record()));
     found.extend(by_policy.map(|queue| Affected::queue(queue)));
     found.retain(|affected| {

@@ -132,8 +132,8 @@ fn group(broker: &Broker, nodes: &[Node], replicas: &Replicas, group: GroupId, t
         (GroupName::metadata(), peers::all(broker), broker.metadata().host().and_then(|host| host.status(group)))
     } else {
         let view = broker.metadata().projections().load();
-        let queue = view.queue_of_group(group).filter(|queue| queue.is_replicated())?;
-        (GroupName::of(queue), queues::hosts(queue), broker.queues().status(group))
+        let queue = view.queue_of_group(group).filter(|queue| queue.location().is_group())?;
+        (GroupName::of(queue), queue.nodes(), broker.queues().status(group))
     };
 
     // Add the voters from the Raft membership. It decides the quorum, and the metadata record may lag behind it.
@@ -177,7 +177,7 @@ pub(super) fn unreplicated(broker: &Broker) -> Vec<Unreplicated> {
     let view = broker.metadata().projections().load();
     let mut queues: Vec<Unreplicated> = view
         .queues()
-        .filter(|queue| !queue.is_replicated())
+        .filter(|queue| !queue.location().is_group())
         .map(|queue| Unreplicated {
             group: queue.group,
             id: GroupName::of(queue),

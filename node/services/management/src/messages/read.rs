@@ -145,7 +145,7 @@ pub async fn peek_for_peer(broker: &Broker, request: &Request) -> Result<Vec<Val
         // Skip a message that was consumed while it was being read.
         let Body::Here(container) = message.body else { continue };
         let counts =
-            if queues::is_replicated(&queue) { (message.acquired_count, message.delivery_count) } else { (0, 0) };
+            if queue.location().is_group() { (message.acquired_count, message.delivery_count) } else { (0, 0) };
         let behind = stats.ready.saturating_sub(position + 1);
         views.push(view(container, message.acquired_count > 0, counts, behind, rendering)?);
     }

@@ -37,11 +37,11 @@ impl MirrorInfo {
     pub(super) fn of(broker: &Broker, target: &QueueTarget, leader: Option<NodeId>) -> Option<Self> {
         let record = Some(target.record()).filter(|record| record.kind == QueueKind::Classic)?;
         let state = record.conversion();
-        let mirrored = record.is_replicated();
+        let mirrored = record.location().is_group();
         let conversion = match broker.placer().wanted_mirrors(&record) {
             _ if state.to_quorum => Some("quorum"),
             Some(_) => (!mirrored).then_some("mirrored"),
-            None if record.members.is_empty() => return None,
+            None if record.location().is_local() => return None,
             None => Some("unmirrored"),
         };
         let followers = |mut nodes: Vec<NodeId>| {
@@ -52,7 +52,7 @@ impl MirrorInfo {
             mirrored,
             conversion,
             conversion_progress: state.handover.map(|_| state.percent),
-            slave_nodes: followers(super::hosts(target)),
+            slave_nodes: followers(target.nodes()),
             synchronised_slave_nodes: followers(super::voters(broker, target)),
         })
     }

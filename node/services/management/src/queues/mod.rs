@@ -163,7 +163,7 @@ pub async fn list(broker: &Arc<Broker>, vhost: &str, filters: &[Filter], detail:
 pub async fn find_leaders(broker: &Arc<Broker>, vhost: &str, queues: &mut [QueueInfo], timeout: Duration) {
     let remote = |queue: &QueueInfo| {
         let target = broker.metadata().queue_target(vhost, &queue.name)?;
-        (queue.state == QueueState::Running && is_replicated(&target) && !hosts(&target).contains(&broker.me()))
+        (queue.state == QueueState::Running && target.location().is_group() && !target.nodes().contains(&broker.me()))
             .then_some(target)
     };
     let (targets, queues): (Vec<_>, Vec<_>) =
@@ -241,36 +241,23 @@ pub(crate) fn targets(broker: &Broker, vhost: &str) -> Result<Vec<Arc<QueueTarge
     Ok(targets)
 }
 
-/// Whether the queue is a Raft group.
-pub(crate) fn is_replicated(target: &QueueTarget) -> bool {
-    target.is_replicated()
-}
-
-/// The nodes that host the queue.
-pub(crate) fn hosts(target: &QueueTarget) -> Vec<NodeId> {
-    match target.sole_node() {
-        Some(home) => vec![home],
-        None => target.members().iter().map(|member| member.node).collect(),
-    }
-}
-
 /// The nodes whose majority the queue needs. Only a member knows who votes; other nodes assume that all members do.
 fn voters(broker: &Broker, target: &QueueTarget) -> Vec<NodeId> {
-    let Some(status) = broker.queues().status(target.group) else { return hosts(target) };
+    let Some(status) = broker.queues().status(target.group) else { return target.nodes() };
     let voters = status.membership.members.iter().filter(|member| member.role == MemberRole::Voter);
     voters.map(|member| member.node).collect()
 }
 
 pub(crate) fn state(broker: &Broker, target: &QueueTarget) -> QueueState {
     let is_up = |node: &&NodeId| peers::is_up(broker, **node);
-    if hosts(target).iter().all(|node| is_up(&node)) {
+    if target.nodes().iter().all(|node| is_up(&node)) {
         return QueueState::Running;
     }
     let voters = voters(broker, target);
     if voters.iter().filter(is_up).count() > voters.len() / 2 {
         return QueueState::Running;
     }
-    if target.is_replicated() { QueueState::Minority } else { QueueState::Down }
+    if target.location().is_group() { QueueState::Minority } else { QueueState::Down }
 }
 
 /// Whether a queue without a member on this node may still have a majority. This node cannot know who votes, so it
@@ -306,7 +293,7 @@ async fn poll(
 /// The view of one queue. Without `stats` it has only what the metadata says.
 pub fn info(broker: &Broker, target: &QueueTarget, stats: Option<&QueueStats>) -> QueueInfo {
     let record = target.record();
-    let hosts = hosts(target);
+    let hosts = target.nodes();
     let online: Vec<NodeId> = hosts.iter().copied().filter(|node| peers::is_up(broker, *node)).collect();
     let leader = broker.leader_of(target).filter(|node| peers::is_up(broker, *node));
     let owner = record.exclusive_owner;

@@ -38,7 +38,7 @@ impl Selector {
             [&self.vhosts, &self.names].map(|pattern| ResourcePattern::new(pattern.as_deref().unwrap_or(".*")));
         let view = broker.metadata().projections().load();
         let replicated = view.queues().filter(|queue| {
-            super::is_replicated(queue)
+            queue.location().is_group()
                 && self.kind.is_none_or(|kind| {
                     kind == queue.kind || (kind, queue.kind) == (QueueKind::Quorum, QueueKind::Classic)
                 })

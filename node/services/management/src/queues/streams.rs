@@ -75,7 +75,7 @@ pub async fn status(broker: &Broker, stream: &QueueTarget) -> Vec<ReplicaInfo> {
             missing_bytes: status.map(|status| status.missing_bytes),
         }
     };
-    join_all(crate::queues::hosts(stream).into_iter().map(describe)).await
+    join_all(stream.nodes().into_iter().map(describe)).await
 }
 
 /// Asks the stream's leader for the stored offsets and publishing ids.

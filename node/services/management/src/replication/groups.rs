@@ -255,7 +255,7 @@ pub async fn versions(broker: &Broker, selector: &Selector) -> Vec<VersionInfo> 
     let replicas = Replicas::gather(broker).await;
     let mut versions = Vec::new();
     for target in targets {
-        for (name, node) in by_name(broker, &queues::hosts(&target)) {
+        for (name, node) in by_name(broker, &target.nodes()) {
             let replica = replicas.on(target.group, node);
             versions.push(VersionInfo {
                 vhost: target.vhost.to_string(),
@@ -273,10 +273,10 @@ pub async fn versions(broker: &Broker, selector: &Selector) -> Vec<VersionInfo> 
 /// The members of a quorum queue, by node name. `timeout` bounds the wait for the leader's counts.
 #[warren_env::boxed]
 pub async fn quorum_status(broker: &Broker, queue: &QueueTarget, timeout: Duration) -> Result<Vec<MemberInfo>> {
-    if !queues::is_replicated(queue) {
+    if !queue.location().is_group() {
         return Err(Error::new(Code::Invalid, format!("queue '{}' is not a quorum queue", queue.name)));
     }
-    let mut members = members(broker, queue.group, &queues::hosts(queue)).await;
+    let mut members = members(broker, queue.group, &queue.nodes()).await;
     if let Some(leader) = members.iter_mut().find(|member| member.state == RaftState::Leader)
         && let Ok(stats) = broker.queue_stats(queue, timeout).await
     {

@@ -119,7 +119,7 @@ fn preferred(queue: &QueueTarget) -> Option<NodeId> {
 async fn adopt(broker: &Arc<Broker>, mut unplaced: Vec<Arc<QueueTarget>>) {
     // While another replica may not lead, this node may only be standing in for it.
     let may_lead = broker.placer().nodes_that_may_lead();
-    unplaced.retain(|queue| queues::hosts(queue).iter().all(|node| may_lead.contains(node)));
+    unplaced.retain(|queue| queue.nodes().iter().all(|node| may_lead.contains(node)));
     let placements = unplaced.into_iter().map(|queue| (queue, broker.me())).collect();
     broker.replicas().prefer_leaders(placements, Placement::IfUnplaced).await;
 }

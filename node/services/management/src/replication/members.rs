@@ -197,7 +197,7 @@ fn has_member(queue: &QueueTarget, node: NodeId) -> bool {
 #[warren_env::boxed]
 pub async fn reclaim_memory(broker: &Broker, actor: &Actor, queue: &QueueTarget) -> Result<()> {
     actor.require_administrator()?;
-    if !queues::is_replicated(queue) {
+    if !queue.location().is_group() {
         return Err(Error::new(
             Code::Unavailable,
             format!("This operation is not applicable to {} queues", queue.kind.name()),
@@ -214,7 +214,7 @@ pub fn snapshot_local(broker: &Broker, group: GroupId) -> Result<()> {
 }
 
 async fn snapshot(broker: &Broker, queue: &QueueTarget) -> Result<()> {
-    let nodes = queues::hosts(queue);
+    let nodes = queue.nodes();
     let local = nodes.contains(&broker.me()) && snapshot_local(broker, queue.group).is_ok();
     let reached = usize::from(local) + peers::ask(broker, &nodes, LOCAL_CHECKPOINT, &queue.group).await.len();
     if reached < nodes.len() {

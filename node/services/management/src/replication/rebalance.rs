@@ -89,7 +89,7 @@ async fn led_queues(broker: &Broker, targets: &[Arc<QueueTarget>]) -> Vec<LedQue
         let Some((leader, replica)) = in_state(RaftState::Leader).or_else(|| in_state(RaftState::Elected)) else {
             continue;
         };
-        let mut voters = queues::hosts(queue);
+        let mut voters = queue.nodes();
         voters.retain(|node| replicas.on(queue.group, *node).is_none_or(|replica| replica.voter != Some(false)));
         led.push((replica.log, LedQueue { queue: Arc::clone(queue), leader: *leader, voters }));
     }

@@ -154,7 +154,7 @@ pub fn status(broker: &Broker) -> Result<Status> {
     let mut queue_count = 0;
     let mut uncovered_queues = Vec::new();
     for queue in vhosts.iter().filter_map(|name| view.vhost(name)).flat_map(|vhost| vhost.queues()) {
-        if queue.is_replicated() {
+        if queue.location().is_group() {
             queue_count += 1;
         } else {
             uncovered_queues.push(QueueName { vhost: queue.vhost.to_string(), name: queue.name.to_string() });

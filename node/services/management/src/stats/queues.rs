@@ -61,7 +61,7 @@ pub fn counts(broker: &Broker, query: &Query, led: &Led) -> Vec<Row> {
         if query.names(UNACKNOWLEDGED_AGE) {
             counts[UNACKNOWLEDGED_AGE] = ages::oldest_unacknowledged(stats).into();
         }
-        let is_in_classic_store = queue.kind == QueueKind::Classic && !queue.is_replicated();
+        let is_in_classic_store = queue.kind == QueueKind::Classic && !queue.location().is_group();
         if is_in_classic_store && (query.names("disk_reads") || query.names("disk_writes")) {
             let traffic = broker.classic().disk_traffic(Some(*group));
             counts["disk_reads"] = traffic.reads.into();

@@ -161,7 +161,7 @@ fn is_copied(tree: &Tree, path: &[Component], payload: &Payload) -> bool {
         return record.is_some_and(|record| is_copied(tree, destination.components(), record));
     }
     match Queue::decode(payload) {
-        Ok(queue) => queue.exclusive_owner.is_none() && (queue.durable || queue.is_replicated()),
+        Ok(queue) => queue.exclusive_owner.is_none() && (queue.durable || queue.location().is_group()),
         // Do not copy the progress of restores and imports, which could be ahead of the queue's copy, or queue marks,
         // which describe only the primary's queue. A shovel's position could be ahead of its destination's copy too, and
         // the queues at upstreams belong to the primary's own links.

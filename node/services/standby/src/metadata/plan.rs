@@ -198,7 +198,7 @@ impl Steps {
 }
 
 fn replicated_group(payload: &Payload) -> Option<GroupId> {
-    Queue::decode(payload).ok().filter(Queue::is_replicated).map(|queue| queue.group)
+    Queue::decode(payload).ok().filter(|queue| queue.location().is_group()).map(|queue| queue.group)
 }
 
 /// The exchanges for events and logs come from each cluster's own configuration.

@@ -29,7 +29,7 @@ pub struct Translated {
 impl Translated {
     /// The place and the record of a replicated queue while its predecessor keeps `path`.
     pub fn interim(&self, path: &Path) -> Option<(Path, Translated)> {
-        let queue = Queue::decode(&self.payload).ok().filter(Queue::is_replicated)?;
+        let queue = Queue::decode(&self.payload).ok().filter(|queue| queue.location().is_group())?;
         let suffix = interim_suffix(queue.group);
         let name = format!("{}{suffix}", &queue.name[..queue.name.floor_char_boundary(MAX_NAME - suffix.len())]);
 
@@ -64,8 +64,9 @@ pub fn translate(
     let payload = match original.kind {
         Queue::KIND => {
             let original = Queue::decode(original)?;
-            let copy =
-                view.queue_of_group(original.group).filter(|own| own.is_replicated() && original.is_replicated());
+            let copy = view
+                .queue_of_group(original.group)
+                .filter(|own| own.location().is_group() && original.location().is_group());
             let name = copy.map_or(&original.name, |own| &own.name);
             let kept = Queue::get(tree, &original.vhost, name)?.filter(|own| is_copy_of(tree, own, &original));
             moves_from = kept.as_ref().filter(|own| own.name != original.name).and_then(|own| sibling(path, &own.name));
@@ -98,8 +99,8 @@ pub fn translate(
 
 /// A replicated queue is known by its group. The copy of any other is an empty queue with the same definition.
 fn is_copy_of(tree: &Tree, own: &Stored<Queue>, original: &Queue) -> bool {
-    if original.is_replicated() {
-        return own.is_replicated() && own.group == original.group;
+    if original.location().is_group() {
+        return own.location().is_group() && own.group == original.group;
     }
     // A local queue from before the virtual host was claimed is not a copy: it may hold messages that the primary does
     // not have.
