@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use warren_metastore::projections::{Policies, QueueTarget, View};
+use warren_metastore::records::Location;
 use warren_raft::machine::Role;
 
 use super::group::GroupRequest;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use warren_client::republish::RETURN_EXCHANGE;
 
 use super::{Cutover, Step};
-use crate::api::{Api, UPSTREAM, name_of, path, text};
+use crate::api::{UPSTREAM, name_of, path, text};
 use crate::definitions::{Key, Kind};
 use crate::error::{Error, Result};
 use crate::transfer::pause;

@@ -2,7 +2,7 @@
 
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::SessionRef;
-use warren_queues::quorum::{Claim, Command, EncodeError, Encoder, MV9, Mirroring, Operation};
+use warren_queues::quorum::{Claim, Command, EncodeError, Encoder, Mirroring, Operation};
 use warren_queues::{ConsumerId, ConsumerKey, ConsumerRef, Origin, SessionLoss};
 use warren_raft::defect::Defect;
 use warren_raft::machine::{GroupCx, Refusal};
