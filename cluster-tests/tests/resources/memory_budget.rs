@@ -109,7 +109,7 @@ fn drained_queues_leave_no_alarm() {
     .map(limit_of);
     assert_eq!(
         bursts.map(|limit| limit / MIB),
-        [19, 19, 38, 19, 38, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19, 19]
+        [19, 12, 38, 12, 38, 12, 19, 12, 12, 19, 19, 12, 12, 19, 19, 12, 12, 12]
     );
     let shares = parts.keys().map(|name| limit_of(name)).sum::<u64>() - bursts.iter().sum::<u64>();
     assert_eq!(shares / MIB, 76, "half the watermark: {memory}");

@@ -18,6 +18,8 @@ use crate::reservations::Reservations;
 
 /// The smallest budget. Below it batches are too small to be of use.
 pub const MIN_BYTES: u64 = 48 << 20;
+/// The smallest account for bursts.
+const MIN_BURST_BYTES: usize = 12 << 20;
 /// The default budget grows with the Raft shards that can use it, counting at least two.
 const BYTES_PER_SHARD: u64 = 384 << 20;
 /// The budget at which every part has enough to work well. Most of any surplus goes to the log's caches, for consumers
@@ -185,11 +187,12 @@ impl BurstAccount for Arc<KeyBudget> {
 
 /// Declares [`Budget`] from the table of accounts for bursts. A row reads `name: kind = share of the watermark`.
 macro_rules! burst_accounts {
-    ($($(#[$doc:meta])* $name:ident: $kind:ty = $numerator:literal / $denominator:literal,)*) => {
+    ($($(#[$doc:meta])* $name:ident: $kind:ty = 1 / $parts:literal,)*) => {
         /// The budget of a node.
         #[derive(Debug)]
         pub struct Budget {
             total: usize,
+            watermark: usize,
             /// What [`Part::Publishes`] uses.
             pub publishes: Meter,
             /// The publishes that this node's sessions are sending to queues with a replica here. It has no limit of its own.
@@ -209,6 +212,7 @@ macro_rules! burst_accounts {
                 let meter = |part: Part| Meter::new(part.share_of(total));
                 Budget {
                     total,
+                    watermark: total.saturating_mul(2),
                     publishes: meter(Part::Publishes),
                     local_publishes: Meter::new(usize::MAX),
                     deliveries: meter(Part::Deliveries),
@@ -220,11 +224,9 @@ macro_rules! burst_accounts {
             /// Sizes the accounts for bursts as fractions of the memory watermark. They are empty most of the time, so
             /// they take no share from the caches.
             pub fn with_watermark(self, watermark: u64) -> Self {
-                let watermark = watermark.max(2 * MIN_BYTES);
-                let share = |numerator: usize, denominator: u64| {
-                    usize::try_from(watermark / denominator).unwrap_or(usize::MAX).saturating_mul(numerator)
-                };
-                Budget { $($name: BurstAccount::with_limit(share($numerator, $denominator)),)* ..self }
+                let watermark = usize::try_from(watermark.max(2 * MIN_BYTES)).unwrap_or(usize::MAX);
+                let share = |parts: usize| (watermark / parts).max(MIN_BURST_BYTES);
+                Budget { watermark, $($name: BurstAccount::with_limit(share($parts)),)* ..self }
             }
 
             /// The name of each account for bursts, with the bytes in use and its limit.
@@ -237,9 +239,11 @@ macro_rules! burst_accounts {
 
 // Operators see these names, in this order, in `memory_breakdown`.
 //
-// The accounts are separate so that no waiter starves another: some are held while their owner waits for a second. Each
-// limit keeps one cause alone from setting the memory alarm. The limits add up to more than the watermark, so several
-// full accounts can set it together.
+// The accounts are separate so that no waiter starves another: some are held while their owner waits for a second.
+//
+// Full accounts add up towards the memory alarm, which blocks every publisher of the cluster. So an account is small if
+// its source only waits while it is full. It is large if a full one drops or repeats messages, or holds up the clients of
+// other queues.
 burst_accounts! {
     /// What connections hold, and large messages until their queues have replied.
     intake: Arc<Intake> = 1 / 8,
@@ -249,33 +253,33 @@ burst_accounts! {
     /// once they have no room.
     closed_channels: Arc<Intake> = 1 / 8,
     /// Direct replies that the connections of their requesters have yet to write.
-    direct_replies: Meter = 1 / 8,
+    direct_replies: Meter = 1 / 32,
     /// Direct replies for which their requester's connection has no room. They go to disk once this has none either.
-    reply_backlogs: Arc<Intake> = 1 / 8,
+    reply_backlogs: Arc<Intake> = 1 / 32,
     /// The results of atomic commits that are under way.
-    commits: Meter = 1 / 8,
+    commits: Meter = 1 / 32,
     /// Dead letters on their way to their targets.
-    dead_letters: Pools = 1 / 8,
+    dead_letters: Pools = 1 / 32,
     /// The references to dead letters in the outboxes of unreplicated queues.
     classic_outboxes: Meter = 1 / 8,
     /// Messages that shovels and federation links have read and not yet handed over.
-    forwarding: Meter = 1 / 8,
+    forwarding: Meter = 1 / 32,
     /// The records of which queues have refused a message that a shovel or federation link will retry.
     refusals: Meter = 1 / 8,
     /// The records of deliveries that clients have not settled.
-    unacknowledged: Meter = 2 / 8,
+    unacknowledged: Meter = 1 / 4,
     /// The memory for converting queues: their buffers, and the second message index that each has meanwhile.
-    conversions: Reservations = 1 / 8,
+    conversions: Reservations = 1 / 32,
     /// The deduplication keys of all queues.
     deduplication: Arc<KeyBudget> = 1 / 8,
     /// The lists of messages that exports and backups have yet to read.
-    scans: Meter = 1 / 8,
+    scans: Meter = 1 / 32,
     /// Pages that exports have read, and their clients have not taken.
-    exports: Meter = 1 / 8,
+    exports: Meter = 1 / 32,
     /// Listings that are being built.
-    listings: Reservations = 1 / 8,
+    listings: Reservations = 1 / 32,
     /// Finished listings that their clients have not taken.
-    replies: Meter = 1 / 8,
+    replies: Meter = 1 / 32,
 }
 
 impl Budget {
@@ -318,6 +322,11 @@ impl Budget {
         self.intake.limit().saturating_mul(2)
     }
 
+    /// The memory watermark at boot, but at least twice [`MIN_BYTES`].
+    pub fn watermark(&self) -> usize {
+        self.watermark
+    }
+
     /// The bytes of one part.
     pub fn share(&self, part: Part) -> usize {
         part.share_of(self.total)
@@ -343,13 +352,19 @@ mod tests {
         assert_eq!(sizes, [48, 150, 768, 3072]);
     }
 
+    fn limits_of_bursts(watermark_mib: u64) -> impl Iterator<Item = usize> {
+        Budget::new(MIN_BYTES).with_watermark(watermark_mib << 20).bursts().into_iter().map(|(_, _, limit)| limit)
+    }
+
     /// The manual states this sum, and a node's worst case grows with it.
     #[test]
-    fn the_accounts_for_bursts_add_up_to_two_and_a_quarter_watermarks() {
-        // An eighth of this is a whole number of keys, and less than the largest pools for dead letters.
-        const WATERMARK: usize = 768 << 20;
-        let bursts = Budget::new(MIN_BYTES).with_watermark(WATERMARK as u64).bursts();
-        assert_eq!(bursts.iter().map(|(_, _, limit)| limit).sum::<usize>(), WATERMARK / 4 * 9);
+    fn the_accounts_for_bursts_add_up_to_1_3_watermarks() {
+        assert_eq!(limits_of_bursts(768).sum::<usize>() >> 20, 1008);
+    }
+
+    #[test]
+    fn a_small_watermark_leaves_each_account_its_minimum() {
+        assert_eq!(limits_of_bursts(1).min(), Some(MIN_BURST_BYTES));
     }
 
     #[test]

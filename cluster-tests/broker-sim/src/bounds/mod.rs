@@ -42,7 +42,6 @@ pub fn are_small(seed: u64) -> bool {
 /// Gives a host small buffers.
 pub fn shrink(host: &Host, plan: &Plan) {
     let deduplication_keys = services::deduplication_keys(plan);
-    let is_site = plan.is_site;
     host.attach(Arc::new(Tuning::<Budget>(Box::new(move |budget| {
         budget.publishes = Meter::new(4 << 10);
         budget.deliveries = Meter::new(4 << 10);
@@ -60,10 +59,7 @@ pub fn shrink(host: &Host, plan: &Plan) {
         budget.conversions = Reservations::new(1 << 10);
         budget.listings = Reservations::new(1 << 10);
         budget.replies = Meter::new(1 << 10);
-        // The account of exports also sets the largest message that a standby can copy.
-        if !is_site {
-            exports::shrink(budget);
-        }
+        exports::shrink(budget);
         if let Some(keys) = deduplication_keys {
             budget.deduplication = KeyBudget::new(keys * Deduplication::KEY_BYTES as usize);
         }

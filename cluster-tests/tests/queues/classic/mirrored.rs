@@ -126,7 +126,7 @@ fn default_operator_policies_mirror_the_queues_of_new_vhosts() {
 fn conversions_take_turns_within_their_memory_and_give_it_back() {
     // The account has 16 MiB, and a conversion needs three times its largest message. So no two fit, and "huge" never
     // does.
-    let cluster = Setup::new().tested().line("vm_memory_high_watermark.absolute = 128MiB").start(1);
+    let cluster = Setup::new().tested().line("vm_memory_high_watermark.absolute = 512MiB").start(1);
     let node = &cluster[0];
     let client = Client::of(&cluster[0]);
     // The account keeps its size, and no alarm interferes.

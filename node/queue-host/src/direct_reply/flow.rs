@@ -147,7 +147,7 @@ impl QueueTransport {
 
     /// The bytes of replies that may wait for one silent peer: a quarter of the memory watermark, and several windows.
     fn max_in_transit(&self) -> usize {
-        self.sessions.budget().direct_replies.limit().saturating_mul(2).max(4 * WINDOW_BYTES)
+        (self.sessions.budget().watermark() / 4).max(4 * WINDOW_BYTES)
     }
 
     fn reply_window(&self) -> usize {

@@ -65,7 +65,7 @@ impl Subscription {
 
 impl Subscriptions {
     pub fn meter(&self, budget: &Budget) -> &Meter {
-        self.meter.get_or_init(|| Meter::new(budget.exports.limit().min(MAX_FEED_BYTES)))
+        self.meter.get_or_init(|| Meter::new((budget.watermark() / 8).min(MAX_FEED_BYTES)))
     }
 
     fn get(&self, copy: &Status) -> Option<Arc<Subscription>> {
@@ -200,7 +200,7 @@ impl QueueHosts {
     /// The largest reply that this node sends or asks for: a sixteenth of the memory watermark. Several copies of a
     /// reply are in memory on its way into the log, and they must not trigger the memory alarm.
     pub(super) fn reply_room_bytes(&self) -> u64 {
-        self.groups.sessions.budget().exports.limit() as u64 / 2
+        self.groups.sessions.budget().watermark() as u64 / 16
     }
 
     /// Opens the feeds that these copies lack.
