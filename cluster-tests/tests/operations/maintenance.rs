@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use lapin::options::QueueDeclareOptions;
 use lapin::types::FieldTable;
-use serde_json::Value;
+use serde_json::{Value, json};
 use warren_cluster_tests::{Cluster, Node, Program, Setup, Stop, amqp, runtime, wait_for};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -101,6 +101,22 @@ fn a_drained_node_loses_its_clients_and_leaders_until_it_is_revived() {
     client.pass();
     cluster[1].ctl_ok(&["rebalance", "quorum"]);
     wait_for("the node to lead queues again", SOON, || leaders(&cluster[1])?.contains(&drained).then_some(()));
+}
+
+#[test]
+fn a_drained_node_leads_none_of_the_default_queues_that_it_declares() {
+    let cluster = Cluster::start(3);
+    cluster[0].ctl_ok(&["drain"]);
+
+    let queue =
+        |n| json!({"vhost": "/", "name": format!("q{n}"), "durable": true, "auto_delete": false, "arguments": {}});
+    let file = cluster.directory().join("queues.json");
+    std::fs::write(&file, json!({"queues": (0..6).map(queue).collect::<Vec<_>>()}).to_string()).unwrap();
+    cluster[0].ctl_ok(&["import_definitions", file.to_str().unwrap()]);
+
+    for n in 0..6 {
+        assert_ne!(cluster.wait_leader(&format!("q{n}")), 0, "the leader of q{n}");
+    }
 }
 
 #[test]
