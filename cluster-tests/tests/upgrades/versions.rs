@@ -123,17 +123,17 @@ fn groups_rise_to_the_version_of_the_previous_release_before_the_upgrade_is_fina
     };
     wait_all(&cluster[0], 9);
     amqp::declare_and_publish(&cluster[0], "new");
-    let delivery_limit = || {
-        let rows = cluster[0].ctl_rows(&["list_queues", "name", "delivery_limit"])?;
+    let delivery_limit = |node: &Node| {
+        let rows = node.ctl_rows(&["list_queues", "name", "delivery_limit"])?;
         Some(rows.iter().find(|row| row["name"] == "new")?["delivery_limit"].as_u64())
     };
-    assert_eq!(wait_for("the queue's listing", SOON, delivery_limit), Some(20));
+    assert_eq!(wait_for("the queue's listing", SOON, || delivery_limit(&cluster[0])), Some(20));
 
     cluster[2].stop(Stop::Terminate);
     cluster[2].configure(|text| text.replace(OLD, ""));
     cluster.restart(2);
     wait_all(&cluster[0], 10);
-    wait_for("the idle queue to get the new default", SOON, || delivery_limit()?.is_none().then_some(()));
+    wait_for("the idle queue to get the new default", SOON, || delivery_limit(&cluster[0])?.is_none().then_some(()));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use warren_broker::definitions::Rehearsal;
 use warren_broker::secret_rotation::Fingerprints;
 
 use super::readiness;
-use super::running_node::{QueryError, RunningNode};
+use super::running_node::RunningNode;
 use crate::boot::definitions::Definitions;
 use crate::boot::error::BootError;
 use crate::boot::first_boot;

@@ -1,7 +1,5 @@
 //! The scripts of shovels.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use warren_broker::CloseReason;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use warren_broker::Broker;
 use warren_broker::access::{Permission, Resource};
 use warren_broker::operations::admin::check_unprotected;
-use warren_broker::{Broker, BrokerError};
 use warren_management::peer_commands::PeerCommand;
 use warren_management::wire::Request;
 use warren_management::{Actor, Error, Listing, Progress, Result, peers};

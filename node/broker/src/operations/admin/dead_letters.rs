@@ -1,7 +1,6 @@
 //! Discarding the dead letters that wait in their source queue.
 
 use warren_cluster::metadata::WriteError;
-use warren_error::BrokerError;
 use warren_metastore::records::QueueKind;
 
 use super::AdminError;

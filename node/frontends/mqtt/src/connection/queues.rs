@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use warren_broker::access::{Permission, Resource};
 use warren_broker::error::no_queue;
-use warren_broker::mqtt::mailbox::Mailbox;
 use warren_broker::operations::QueueSpec;
 use warren_broker::stats::Recorder;
 use warren_broker::{BrokerError, ConsumerSpec};

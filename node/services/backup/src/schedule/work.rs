@@ -84,7 +84,8 @@ impl Work {
     }
 
     fn back_up(&self, link: &dyn Link, store: &Arc<dyn Store>) -> Result<()> {
-        let options = CreateOptions { skip_unavailable: true, rate: self.settings.rate, format: None };
+        let rate = self.settings.rate;
+        let options = CreateOptions { skip_unavailable: true, rate, format: None };
         create_for(Some(self.schedule.clone()), link, &**store, &options, &self.progress)
             .inspect_err(|_| super::prune::remove_empty(&**store))?;
         // Take the warnings now, since the verification repeats them.

@@ -17,7 +17,7 @@ use super::{Group, GroupName, Health, Member, Node, NodeState, Unreplicated};
 use crate::cluster::{self, NodeFacts};
 use crate::groups::{RaftState, Replicas};
 use crate::peer_commands::LOCAL_FACTS;
-use crate::queues::{self, Selector};
+use crate::queues::Selector;
 use crate::standby::{Lag, drill_lag_seconds};
 use crate::{Process, Result, disk, peers, policy_effect};
 

@@ -17,7 +17,7 @@ use warren_proto::message::{DeliveryCounts, Message};
 use super::{CONFIRM_TIMEOUT, open_session, properties};
 use crate::peer_commands::LOCAL_PEEK;
 use crate::wire::Request;
-use crate::{Code, Error, Progress, Result, peers, queues};
+use crate::{Code, Error, Progress, Result, peers};
 
 /// A fetch takes no further message once it holds this many bytes or has run this long.
 const GET_BYTES: usize = 32 << 20;

@@ -13,7 +13,7 @@ use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
 use crate::peer_commands::{LOCAL_GROUPS, LOCAL_MEMBER};
-use crate::queues::{self, QueueCounts, Selector};
+use crate::queues::{QueueCounts, Selector};
 use crate::wire::Request;
 use crate::{Code, Error, Result, peers};
 

@@ -22,7 +22,7 @@ use warren_raft::machine::Role;
 use warren_raft::transport::PeerEvent;
 
 use crate::health::{Health, Node};
-use crate::{Process, Result, peers, queues};
+use crate::{Process, Result, peers};
 
 /// Bounds of the interval between rounds, which is a third of the delay.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);

@@ -13,7 +13,7 @@ use warren_proto::ids::{GroupId, NodeId};
 use crate::disk::readable;
 use crate::peer_commands::LOCAL_CHECKPOINT;
 use crate::progress::{CONCURRENT_QUEUES, concurrently};
-use crate::queues::{self, Selector};
+use crate::queues::Selector;
 use crate::{Actor, Code, Error, Progress, Result, peers};
 
 /// Which of the selected queues grow.

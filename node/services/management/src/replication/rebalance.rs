@@ -13,7 +13,7 @@ use warren_metastore::projections::QueueTarget;
 use crate::groups::{RaftState, Replicas};
 use crate::peer_commands::REBALANCE;
 use crate::progress::concurrently;
-use crate::queues::{self, Selector};
+use crate::queues::Selector;
 use crate::{Actor, Code, Error, Progress, Result, peers};
 
 /// Queues whose replicas move at once: each move copies a whole queue.

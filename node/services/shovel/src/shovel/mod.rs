@@ -7,7 +7,6 @@ pub mod stream;
 mod transform;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use warren_client::Uri;
