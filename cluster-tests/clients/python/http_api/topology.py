@@ -24,7 +24,8 @@ def test_queues(case: Case) -> None:
     path = "queues/$/a%2Fb+c"
     case.expect(201, f"PUT {path}", {"durable": "true", "arguments": []}, content_type="text/plain")
     case.expect(204, f"PUT {path}", {"durable": True})
-    assert "inequivalent arg 'durable'" in case.expect(400, f"PUT {path}")["reason"]
+    case.expect(204, f"PUT {path}")
+    assert "inequivalent arg 'durable'" in case.expect(400, f"PUT {path}", {"durable": False})["reason"]
     case.expect(404, "PUT queues/absent/q")
     case.expect(201, "PUT queues/$/replicated", {"arguments": {"x-queue-type": "quorum"}})
     becomes(lambda: case.on(1).send("GET", path).status, 200)

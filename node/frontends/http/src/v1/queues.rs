@@ -127,13 +127,10 @@ async fn put(call: Call) -> Result {
         return Err(ApiError::bad_request("queue in the path has a line break"));
     }
     let arguments = body.table("arguments")?;
-    // A queue is transient by default, as in RabbitMQ, unless its type is always durable.
-    let always_durable =
-        matches!(arguments.get("x-queue-type").and_then(|kind| kind.as_str()), Some("quorum" | "stream"));
     let spec = QueueSpec {
         name: name.to_owned(),
         passive: false,
-        durable: body.flag("durable", always_durable)?,
+        durable: body.flag("durable", true)?,
         exclusive: false,
         auto_delete: body.flag("auto_delete", false)?,
         nowait: false,
