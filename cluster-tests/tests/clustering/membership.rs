@@ -304,10 +304,10 @@ fn a_node_that_is_reset_leaves_its_cluster_and_is_blank() {
     cluster[2].ctl_ok(&["stop_app"]);
     // Without a majority the node cannot leave, and keeps what it has.
     cluster[1].stop(Stop::Kill);
-    let (code, why) = refused(&cluster[2], &["reset"]);
+    let (code, why) = refused(&cluster[2], &["reset", "--force"]);
     assert!(code == 75 && why.contains("lost its majority"), "{code}: {why}");
     cluster.restart(1);
-    wait_for("the node to be let go", SOON, || cluster[2].ctl(&["reset"]).status.success().then_some(()));
+    wait_for("the node to be let go", SOON, || cluster[2].ctl(&["reset", "--force"]).status.success().then_some(()));
     wait_cluster(&[&cluster[0], &cluster[1]]);
     let queues = cluster[0].ctl_rows(&["list_queues", "name"]).expect("the node answers");
     assert_eq!(queues.len(), 1, "what was on that node alone is gone: {queues:?}");

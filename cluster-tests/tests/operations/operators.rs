@@ -93,13 +93,20 @@ fn commands_that_remove_a_node_or_its_data_name_its_durable_queues() {
     names_only(forget(&["--force"]), "third", "was");
 
     cluster[1].ctl_ok(&["stop_app"]);
-    names_only(cluster[1].ctl(&["reset"]), "second", "was");
+    let reset = |node: &Node, queue: &str| {
+        let refused = node.ctl(&["reset"]);
+        let said = stderr(&refused);
+        assert!(refused.status.code() == Some(65) && said.contains(&format!("'{queue}'")), "{refused:?}");
+        assert!(said.contains(&format!("warren ctl -n {} reset --force", node.name())), "{said}");
+        names_only(node.ctl(&["reset", "--force"]), queue, "was");
+    };
+    reset(&cluster[1], "second");
     cluster[0].ctl_ok(&["delete_queue", "replicated"]);
     wait_for("the last node to note that it is alone", SOON, || {
         cluster[0].own_file("contacts.json").filter(|contacts| !contacts.contains("w2@"))
     });
     cluster[0].ctl_ok(&["stop_app"]);
-    names_only(cluster[0].ctl(&["reset"]), "first", "was");
+    reset(&cluster[0], "first");
 }
 
 #[test]

@@ -59,19 +59,31 @@ pub async fn plan_join(state: &NodeState, request: &Request) -> CommandResult {
 
 fn check_join(deletion: Option<&Plan>, state: &NodeState, request: &Request) -> Result<()> {
     let command = format!("warren ctl -n {} join_cluster {}", state.configuration.node, request.text("member")?);
+    check_own_deletion(deletion, request, &command)
+}
+
+/// Refuses to delete durable queues, or data that cannot be read, without `--force`.
+fn check_own_deletion(deletion: Option<&Plan>, request: &Request, command: &str) -> Result<()> {
     match deletion {
-        Some(plan) => plans::check(plan, request.flag("force"), &command),
+        Some(plan) => plans::check(plan, request.flag("force"), command),
         None if request.flag("force") => Ok(()),
         None => {
             let refusal = Refusal { reasons: name_deleted(None, Tense::Conditional), remedy: Some(Remedy::Force) };
-            Err(Error::refused(&refusal, &command))
+            Err(Error::refused(&refusal, command))
         }
     }
 }
 
 pub async fn reset(state: &NodeState, request: &Request) -> CommandResult {
     let deletion = plan_own_deletion(state).await;
-    let mut expected = lifecycle::reset(state, OPERATOR, operation_timeout(request)).await?;
+    let command = format!("warren ctl -n {} reset", state.configuration.node);
+    // A running node is told to stop its app, since `--force` would not help it.
+    if state.app == App::Stopped {
+        check_own_deletion(deletion.as_ref(), request, &command)?;
+    }
+
+    let reset = lifecycle::reset(state, OPERATOR, last_replica(request), operation_timeout(request)).await;
+    let mut expected = reset.map_err(|error| error.naming_command(&command))?;
     expected.warnings.extend(name_deleted(deletion.as_ref(), Tense::Past));
     value(expected)
 }

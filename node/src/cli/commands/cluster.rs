@@ -52,6 +52,8 @@ pub const COMMANDS: &[Command] = &[
         .example("w1@host1")
         .runs_anytime(&async |c| cluster::join(c.state, c.request).await),
     command("reset", &[], "Resetting node {node} ...", Kind::Own(Own::Restart))
+        .options(&["force"])
+        .meanings(&[("force", "Deletes the durable queues of which the node has the only copy")])
         .about("Leaves the cluster and deletes the node's data; needs stop_app first")
         .runs_anytime(&async |c| cluster::reset(c.state, c.request).await),
     command("decommission", &["member", "more-members*"], "Decommissioning node {member} ...", Kind::Done(""))

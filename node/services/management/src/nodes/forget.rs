@@ -43,7 +43,7 @@ static REMOVING: Mutex<()> = Mutex::const_new(());
 pub enum LastReplica {
     /// The removal fails.
     Refuse,
-    /// They are deleted: the removal is forced, or the node is being reset.
+    /// They are deleted: the removal or the reset is forced.
     Delete,
 }
 

@@ -56,8 +56,10 @@ pub fn set_app(process: &dyn Process, actor: &Actor, app: App) -> Result<Expecte
 }
 
 /// Leaves the cluster and deletes all of the node's data. The app must be stopped.
+///
+/// The peers apply `last`. A node without peers is reset regardless, so the caller checks its queues.
 #[warren_env::boxed]
-pub async fn reset(process: &dyn Process, actor: &Actor, timeout: Duration) -> Result<Expected> {
+pub async fn reset(process: &dyn Process, actor: &Actor, last: LastReplica, timeout: Duration) -> Result<Expected> {
     actor.require_administrator()?;
     let name = process.own().name;
     if process.app() != App::Stopped {
@@ -70,7 +72,7 @@ pub async fn reset(process: &dyn Process, actor: &Actor, timeout: Duration) -> R
     let (next, warnings) = if others.is_empty() {
         (PendingResetOrJoin::blank_after_last(process.identity()), Vec::new())
     } else {
-        (PendingResetOrJoin::blank(&name), leave(process, &others, timeout.min(LEAVE_TIMEOUT)).await?)
+        (PendingResetOrJoin::blank(&name), leave(process, &others, last, timeout.min(LEAVE_TIMEOUT)).await?)
     };
     tracing::info!(%actor, "resetting node");
     Ok(Expected { warnings, ..restart_as(process, &next)? })
@@ -138,9 +140,9 @@ fn restart_as(process: &dyn Process, next: &PendingResetOrJoin) -> Result<Expect
 }
 
 /// Asks one peer after the other to remove this node. Returns that peer's warnings.
-async fn leave(process: &dyn Process, others: &[Peer], timeout: Duration) -> Result<Vec<String>> {
+async fn leave(process: &dyn Process, others: &[Peer], last: LastReplica, timeout: Duration) -> Result<Vec<String>> {
     let transport = process.transport()?;
-    let reset = (process.own().name, LastReplica::Delete);
+    let reset = (process.own().name, last);
     let mut why = String::new();
     for peer in others {
         let request = Request { node: peer.name.clone(), ..FORGET_NODE.request(&reset) };
@@ -151,7 +153,7 @@ async fn leave(process: &dyn Process, others: &[Peer], timeout: Duration) -> Res
             Err(CallError::Failed { code, message }) => match Error::from_wire(&code, message) {
                 // An earlier attempt has already removed this node.
                 Error { cause: Some(Cause::NotMember), .. } => return Ok(Vec::new()),
-                error if error.code == Code::Timeout => return Err(error),
+                error if error.code == Code::Timeout || error.cause == Some(Cause::NeedsForce) => return Err(error),
                 error => why = format!("{}: {error}", peer.name),
             },
             Err(error) => why = format!("{}: {error}", peer.name),
