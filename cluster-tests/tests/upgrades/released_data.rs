@@ -412,7 +412,9 @@ fn check_backup(release: &str, status: i32, line: &str) {
     extract(release, "backup.tar.xz", &[], &cluster.directory());
 
     let mut restore = cluster[0].command();
-    restore.args(["backup", "-n", cluster[0].name(), "restore"]).arg(cluster.directory().join("backup"));
+    restore
+        .args(["backup", "-n", cluster[0].name(), "restore", "--remote-links"])
+        .arg(cluster.directory().join("backup"));
     let output = restore.output().unwrap();
     let printed = [output.stdout.as_slice(), &output.stderr].concat();
     assert!(output.status.code() == Some(status) && String::from_utf8_lossy(&printed).contains(line), "{output:?}");

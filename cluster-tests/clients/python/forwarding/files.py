@@ -57,7 +57,9 @@ def test_a_restore_brings_back_every_state(home: Site, peer: Site, tmp_path: Pat
     assert "found 25, arrived 25, left behind 0\n" in said and not home.parameters("shovel"), said
     home.channel.queue_unbind("bound", "amq.headers", "", {"tenant": 7})
     assert not home.api("GET", f"exchanges/{home.v}/amq.headers/bindings/source")
-    assert 'the shovel "s"' in home.tool(*restore) and "s" in home.parameters("shovel")
+    assert 'the shovel "s"' in home.tool(*restore, status=1) and not home.parameters("shovel")
+    home.tool(*restore, "--remote-links")
+    assert "s" in home.parameters("shovel")
     for name in full:
         home.expect(name, range(6))
 

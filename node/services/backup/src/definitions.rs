@@ -68,21 +68,14 @@ impl Definitions {
         self.remove("exchanges", &|item| !sources.contains(&item["name"]));
     }
 
-    /// Names the shovels and upstreams that connect to a broker by its address, and drops them for a `drill`.
-    pub fn announce_remote_links(&mut self, drill: bool, progress: &Progress) {
-        let is_remote = |item: &Value| is_link(item) && has_remote_uri(&item["value"]);
-        let outcome = match drill {
-            true => "is left out; a restore without --drill starts it",
-            false => "will start and move that broker's live messages; --drill leaves it out",
-        };
-        for link in self.list("parameters").iter().filter(|item| is_remote(item)) {
+    /// Removes the shovels and upstreams that connect to a broker by its address, and returns their descriptions.
+    pub fn remove_remote_links(&mut self) -> Vec<String> {
+        let describe = |link: &Value| {
             let kind = link["component"].as_str().unwrap_or_default();
-            let name = format!("{kind} {} in virtual host {}", link["name"], link["vhost"]);
-            progress.notify(format!("the {name} connects to another broker, and {outcome}"));
-        }
-        if drill {
-            self.remove("parameters", &is_remote);
-        }
+            format!("{kind} {} in virtual host {}", link["name"], link["vhost"])
+        };
+        let is_remote = |item: &Value| is_link(item) && has_remote_uri(&item["value"]);
+        self.remove("parameters", &is_remote).iter().map(describe).collect()
     }
 
     /// The limits in each queue's arguments, by virtual host and name.
@@ -167,7 +160,7 @@ fn has_remote_uri(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.iter().any(|(key, uris)| key.ends_with("uri") && has_remote_uri(uris)),
         Value::Array(items) => items.iter().any(has_remote_uri),
-        // A URI that cannot be read counts as remote, so that a drill leaves its link out.
+        // A URI that cannot be read counts as remote, so that its link is left out.
         Value::String(uri) => Uri::parse_lazy(uri).ok().is_none_or(|uri| uri.given.address),
         Value::Null | Value::Bool(_) | Value::Number(_) => false,
     }

@@ -56,7 +56,10 @@ pub struct RestoreOptions {
     /// Sets the backup's policies even if they drop waiting messages or end a federation link
     #[arg(long)]
     pub force: bool,
-    /// Leaves out the shovels and upstreams that connect to other brokers, for a trial
+    /// Also starts the shovels and upstreams that connect to other brokers, and take their messages
+    #[arg(long, conflicts_with = "drill")]
+    pub remote_links: bool,
+    /// Rehearses: links that are left out are no failure, and a queue is filled without its dead-letter route
     #[arg(long)]
     pub drill: bool,
     /// Megabytes per second, at most
@@ -101,7 +104,9 @@ impl Restore<'_> {
         let Restore { link, backup, options, progress, .. } = *self;
         link.require_supported_cluster()?;
         let (mut definitions, queues) = self.select()?;
-        definitions.announce_remote_links(options.drill, progress);
+        if options.drill || !options.remote_links {
+            self.leave_out_remote_links(&mut definitions);
+        }
         self.declared_limits = definitions.declared_limits();
         progress.account(|balance| queues.iter().for_each(|entry| balance.find(entry.messages)));
         self.archive.verify_queues(&queues, None, progress)?;
@@ -117,6 +122,18 @@ impl Restore<'_> {
             let renewed = queues.chunks(QUEUES_PER_REQUEST).try_for_each(renew);
             changed.and(renewed)
         })
+    }
+
+    /// Such a link would take the live messages of another broker. A real recovery without it is incomplete, so only a
+    /// drill ends without a warning.
+    fn leave_out_remote_links(&self, definitions: &mut Definitions) {
+        for link in definitions.remove_remote_links() {
+            let left_out = format!("the {link} connects to another broker, and is left out");
+            match self.options.drill {
+                true => self.progress.notify(left_out),
+                false => self.progress.warn(format!("{left_out}; to start it, repeat the restore with --remote-links")),
+            }
+        }
     }
 
     fn change_cluster(&self, mut definitions: Definitions, queues: &[QueueEntry]) -> Result<()> {

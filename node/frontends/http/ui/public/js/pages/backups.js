@@ -42,7 +42,8 @@ function createBackup() {
 const RESTORE_FLAGS = Object.entries({
   append: "Also fill queues that already have messages",
   again: "Start anew in queues that have had this backup before",
-  drill: "Leave out shovels and upstreams that connect to other brokers",
+  remote_links: "Also start shovels and upstreams that take messages from other brokers",
+  drill: "Drill: start no link to another broker, and fill queues without a dead-letter route",
   restart_ttl: "Give each message its whole time to live again",
   allow_overflow: "Let queues drop or reject what exceeds their length limit",
   force: "Set the backup's policies even if they drop waiting messages",
