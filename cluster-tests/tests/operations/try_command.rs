@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use warren_cluster_tests::{python_binary, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, amqp, python_binary, wait_for, warren_binary};
 
 /// `warren try` with its temporary data in `directory`.
 fn warren_try(directory: &Path) -> Command {
@@ -79,6 +79,53 @@ raise SystemExit(7)";
     assert_eq!(String::from_utf8_lossy(&output.stdout), "orders\t1\n");
     assert!(errors.contains("rabbitmq.conf:1: `warren try` leaves out listeners.tcp.default"), "{errors}");
     assert!(is_empty(directory.path()));
+}
+
+#[test]
+fn a_trial_takes_nothing_from_another_broker_unless_it_is_asked_to() {
+    let live = Cluster::start(1);
+    amqp::declare_and_publish(&live[0], "orders");
+    let depth = || live[0].ctl_rows(&["list_queues", "messages"])?.first()?["messages"].as_u64();
+    let published = wait_for("the messages", Duration::from_secs(30), || depth().filter(|depth| *depth > 0));
+
+    let uri = format!("amqp://guest:guest@127.0.0.1:{}", live[0].amqp_port());
+    let shovel = |name: &str, source: &str| {
+        let value = json!({"src-uri": source, "src-queue": "orders", "dest-uri": "amqp://", "dest-queue": name});
+        json!({"vhost": "/", "component": "shovel", "name": name, "value": value})
+    };
+    let upstream = json!({"vhost": "/", "component": "federation-upstream", "name": "hub", "value": {"uri": uri}});
+    let policy =
+        json!({"vhost": "/", "name": "copy", "pattern": "^amq.topic$", "definition": {"federation-upstream": "hub"}});
+    let files = tempfile::tempdir().unwrap();
+    let definitions = files.path().join("definitions.json");
+    let parameters = [shovel("intake", &uri), shovel("inner", "amqp://"), upstream];
+    fs::write(&definitions, json!({"parameters": parameters, "policies": [policy]}).to_string()).unwrap();
+    let configuration = files.path().join("rabbitmq.conf");
+    let lines =
+        ["source.uris.1 = {uri}", "source.queue = orders", "destination.uris.1 = amqp://", "destination.queue = b"];
+    let lines = lines.map(|line| format!("shovel.static.fixed.{}\n", line.replace("{uri}", &uri)));
+    fs::write(&configuration, lines.concat()).unwrap();
+
+    let run_until = |options: &[&str], condition: &str| {
+        let directory = tempfile::tempdir().unwrap();
+        let mut command = warren_try(directory.path());
+        command.arg("--definitions").arg(&definitions).arg("--config").arg(&configuration).args(options);
+        let script = format!("until {condition}; do sleep 0.2; done");
+        let output = command.args(["--", "timeout", "60", "sh", "-c", &script]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+
+    // A node starts all of its shovels in one round, so the others would have started with the local one.
+    let said = run_until(&[], r#""$WARREN" ctl shovel_status name state | grep -q 'inner.running'"#);
+    for link in [r#"the shovel "intake""#, r#"the static shovel "fixed""#, r#"the federation upstream "hub""#] {
+        assert!(said.contains(link), "{said}");
+    }
+    assert!(!said.contains("inner"), "{said}");
+    assert_eq!(depth(), Some(published));
+
+    let said = run_until(&["--remote-links"], r#""$WARREN" ctl shovel_status name state | grep -q 'intake.running'"#);
+    assert!(!said.contains("does not start"), "{said}");
 }
 
 #[test]

@@ -106,6 +106,7 @@ const RESTRICTIONS: &str = r#"
     session_max_per_connection = 5
     shovel.enabled = false
     federation.enabled = false
+    shovel.remote_links = false
     ssl_cert_login_from = common_name
     ssl_handshake_timeout = 1s
     stomp.default_pass = other

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use warren_broker::membership::contacts;
 
 use super::janitor::Janitor;
-use super::{Error, Options, addresses, configuration};
+use super::{Error, Options, addresses, configuration, links};
 use crate::local_cluster::{self, Directory, Layout, Node, Reservation, STOP_TIMEOUT};
 use crate::server::app::INSTALLED;
 
@@ -66,6 +66,13 @@ impl Cluster {
         cluster.wait_until_ready().await?;
         if let Some(file) = &options.definitions {
             cluster.import(file)?;
+        }
+        if options.definitions.is_some() || options.config.is_some() {
+            for link in links::left_out(&cluster.variables)? {
+                complain!(
+                    "Warning: `warren try` does not start {link}, which connects to another broker; see --remote-links"
+                );
+            }
         }
         Ok(cluster)
     }

@@ -12,13 +12,14 @@ use crate::local_cluster::{Directory, Layout, inherits_variable};
 const DRILL_LINES: &str = "statistics.enabled = true\nmanagement.rates_mode = basic\n";
 
 /// Keys with these beginnings would tie the run to other nodes, or to the places where a real cluster writes.
-const RESERVED_PREFIXES: [&str; 9] = [
+const RESERVED_PREFIXES: [&str; 10] = [
     "cluster_formation.",
     "peer.",
     "distribution.listener.",
     "management.listener.",
     "stream.advertised_",
     "backup.",
+    "shovel.remote_links",
     "log.file",
     "log.dir",
     "log.audit.",
@@ -31,9 +32,11 @@ const IMPORT_KEYS: [&str; 3] = ["load_definitions", "management.load_definitions
 pub fn write(options: &Options, directory: &Directory, layouts: &[Layout]) -> Result<Login, Error> {
     let users_lines = options.config.as_deref().map(read).transpose()?.unwrap_or_default();
     let drill_lines = if options.faults.is_some() { DRILL_LINES } else { "" };
+    // The run's data is deleted at its end, with whatever a link has taken from another broker.
+    let links = format!("shovel.remote_links = {}\n", options.remote_links);
     for layout in layouts {
         // The user's lines come first, so that a problem's line number is that of the user's file.
-        let text = format!("{users_lines}{}{drill_lines}", layout.configuration(layouts));
+        let text = format!("{users_lines}{}{links}{drill_lines}", layout.configuration(layouts));
         std::fs::write(directory.configuration(&layout.name), text)?;
     }
     options.config.as_deref().map_or_else(|| Ok(Login::default()), |file| check(file, directory))

@@ -9,6 +9,7 @@ mod configuration;
 mod drill;
 mod janitor;
 mod job;
+mod links;
 mod signals;
 
 use std::ffi::OsString;
@@ -44,6 +45,9 @@ pub struct Options {
     /// Configuration of the nodes, in rabbitmq.conf syntax
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Also starts the shovels and federation links that connect to other brokers, and take their messages
+    #[arg(long)]
+    remote_links: bool,
     /// Listens on 5672 and the other default ports, instead of free ones
     #[arg(long)]
     default_ports: bool,

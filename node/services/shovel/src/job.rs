@@ -14,10 +14,8 @@ use warren_proto::amqp091::TableRef;
 use warren_proto::ids::Reference;
 
 use crate::Settings;
-use crate::end::Protocol;
 use crate::federation::moving::signals::differ_only_in_options;
 use crate::federation::{INTERNAL_PURPOSE, MOVE, Upstream, Upstreams};
-use crate::shovel::{Shovel, Side};
 
 /// What a worker is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -121,22 +119,6 @@ impl Job {
     /// Whether the job is the queue link of a cutover.
     pub fn is_of_cutover(&self) -> bool {
         self.queue.is_some() && self.definition[MOVE] == true
-    }
-
-    /// Whether a copy of these virtual hosts could reach the original's messages through this job. A static shovel
-    /// always counts, since both sites tend to have the same configuration.
-    pub fn is_remote_link(&self, vhosts: &[String]) -> bool {
-        let is_remote = |side: &Side| !side.uris.iter().all(|uri| side.protocol.is_local(uri));
-        match self.key.kind {
-            Kind::Static => true,
-            _ if !vhosts.contains(&self.key.vhost) => false,
-            Kind::Dynamic => Shovel::parse(&self.definition)
-                .ok()
-                .is_none_or(|shovel| is_remote(&shovel.source) || is_remote(&shovel.destination)),
-            Kind::Exchange | Kind::Queue => Upstream::parse(&self.definition, &self.key.vhost)
-                .ok()
-                .is_none_or(|upstream| !upstream.uris.iter().all(|uri| Protocol::Amqp091.is_local(uri))),
-        }
     }
 }
 

@@ -39,7 +39,7 @@ pub use credentials::{hide_credentials, restore_local_uris};
 pub use job::Kind;
 pub use problem::InvalidDefinition;
 pub use rpc::{COMMAND, serve};
-pub use service::Service;
+pub use service::{REMOTE_LINKS_OFF, Service};
 pub use settings::{Settings, StaticShovelError};
 pub use shutdown::Shutdown;
 pub use status::Status;

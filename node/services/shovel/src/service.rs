@@ -27,9 +27,12 @@ use crate::federation::{Upstream, check_set};
 use crate::job::{self, Job, JobId, Jobs, Key, Kind};
 use crate::lease::Lease;
 use crate::placement::LeaseRequest;
-use crate::shovel::Shovel;
+use crate::shovel::{Shovel, Side};
 use crate::status::{Report, Status};
 use crate::worker::{Stop, Worker};
+
+/// The reason in the status of a link to another broker, on a node that runs none.
+pub const REMOTE_LINKS_OFF: &str = "shovel.remote_links is false";
 
 /// Interval between rounds of claiming, starting and stopping.
 const ROUND: Duration = Duration::from_millis(300);
@@ -198,6 +201,8 @@ impl Service {
             Some("this cluster was promoted for a drill")
         } else if self.is_on_standby(job) {
             Some("this cluster is a warm standby")
+        } else if !self.settings.remote_links && self.is_remote_link(job) {
+            Some(REMOTE_LINKS_OFF)
         } else if job.key.kind.is_shovel() {
             (!self.settings.shovels).then_some("shovel.enabled is false")
         } else {
@@ -225,9 +230,27 @@ impl Service {
 
     fn is_off_for_drill(&self, job: &Job) -> bool {
         match StandbyDrill::get(&self.broker.metadata().tree()) {
-            Ok(drill) => drill.is_some_and(|drill| job.is_remote_link(&drill.vhosts)),
+            Ok(drill) => drill.is_some_and(|drill| self.reaches_original(job, &drill.vhosts)),
             Err(_) => true,
         }
+    }
+
+    /// Whether a copy of these virtual hosts could reach the original's messages through a job. A static shovel always
+    /// counts, since both sites tend to have the same configuration.
+    fn reaches_original(&self, job: &Job, vhosts: &[String]) -> bool {
+        job.key.kind == Kind::Static || vhosts.contains(&job.key.vhost) && self.is_remote_link(job)
+    }
+
+    /// Whether a job connects to another broker. One whose definition is invalid counts as if it did.
+    fn is_remote_link(&self, job: &Job) -> bool {
+        let is_remote = |side: &Side| !side.uris.iter().all(|uri| side.protocol.is_local(uri));
+        if job.key.kind.is_shovel() {
+            return self
+                .shovel_of(job)
+                .is_none_or(|shovel| is_remote(&shovel.source) || is_remote(&shovel.destination));
+        }
+        let upstream = Upstream::parse(&job.definition, &job.key.vhost).ok();
+        upstream.is_none_or(|upstream| !upstream.uris.iter().all(|uri| Protocol::Amqp091.is_local(uri)))
     }
 
     fn can_run(&self, job: &Job) -> bool {
@@ -347,7 +370,7 @@ impl Extension for Service {
             Kind::Exchange | Kind::Queue => format!("federation upstream '{upstream}' in vhost '{vhost}'"),
         };
         let jobs = self.jobs();
-        let remote = jobs.values().filter(|job| job.removed.is_none() && job.is_remote_link(vhosts));
+        let remote = jobs.values().filter(|job| job.removed.is_none() && self.reaches_original(job, vhosts));
         remote.map(|job| describe(&job.key)).collect::<BTreeSet<_>>().into_iter().collect()
     }
 

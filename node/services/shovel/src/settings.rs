@@ -21,6 +21,8 @@ pub struct Settings {
     pub shovels: bool,
     /// Whether this node runs federation links.
     pub federation: bool,
+    /// Whether it runs those of either kind that connect to another broker.
+    pub remote_links: bool,
     /// The default of `src-predeclared` and `dest-predeclared`.
     pub predeclared: bool,
     /// The shortest `src-delete-after-duration`.
@@ -43,6 +45,7 @@ impl Default for Settings {
         Settings {
             shovels: true,
             federation: true,
+            remote_links: true,
             predeclared: false,
             min_lifetime: Duration::from_secs(60),
             max_message_size: usize::MAX,

@@ -17,6 +17,12 @@ pub(super) const KEYS: &[Key] = &[
     .boolean(|s| &mut s.shovel.shovels),
     key("federation.enabled", "true", "the same for [federation links](../guides/federation.md)")
         .boolean(|s| &mut s.shovel.federation),
+    key(
+        "shovel.remote_links",
+        "true",
+        "whether this node runs the shovels and federation links that connect to another broker",
+    )
+    .boolean(|s| &mut s.shovel.remote_links),
     key("shovel.topology.predeclared", "false", "the default of `src-predeclared` and `dest-predeclared`")
         .boolean(|s| &mut s.shovel.predeclared),
     key(
