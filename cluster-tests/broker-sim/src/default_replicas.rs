@@ -55,7 +55,7 @@ pub async fn after_upgrade(world: &World) -> Attempt {
         broker.metadata().queue("/", QUEUE).map(|queue| (queue.default_replicas(), queue.members.len()))
     };
     sleep(SCANS).await;
-    assert_eq!(state(), Some((None, 0)), "nothing changes before the flag");
+    assert_eq!(state(), Some((Some(3), 0)), "the legacy store gives no queue its replicas");
 
     // A node other than the queue's is short of memory, and then of disk space.
     world.order.set(Some(Order { fault: Fault::MemoryAlarm, node: 2, lasts_ms: 20_000 }));
