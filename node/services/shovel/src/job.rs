@@ -15,7 +15,7 @@ use warren_proto::ids::Reference;
 
 use crate::Settings;
 use crate::federation::moving::signals::differ_only_in_options;
-use crate::federation::{INTERNAL_PURPOSE, MOVE, Upstream, Upstreams};
+use crate::federation::{INTERNAL_PURPOSE, MOVE, Upstreams};
 
 /// What a worker is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
