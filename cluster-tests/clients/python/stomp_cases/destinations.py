@@ -124,6 +124,13 @@ def test_queues_with_the_defaults_of_rabbitmq_stay_usable(case: Case) -> None:
     case.holds("transient", 1)
 
 
+def test_a_reply_to_a_requester_that_has_left_still_gets_its_receipt(case: Case) -> None:
+    server = case.client()
+    server.send("/reply-queue/gone", "late")
+    server.send("/queue/q", "next")
+    case.holds("q", 1)
+
+
 def test_replies_reach_a_temporary_queue(case: Case) -> None:
     caller, server, channel = case.client(), case.client(), case.channel()
     caller.send("/queue/rpc", "1", "2", reply_to="/temp-queue/t")

@@ -59,6 +59,7 @@ def test_what_the_broker_refuses_closes_the_connection(case: Case) -> None:
     case.raw().call("SEND", destination="short", x_max_length=1)
     for login, sent, message in [
         ({}, frame("SEND", destination="/exchange/absent"), "not_found"),
+        ({}, frame("SEND", destination="/amq/queue/absent", receipt="r"), "not_found"),
         ({}, frame("SUBSCRIBE", destination="/amq/queue/absent"), "not_found"),
         ({}, frame("SUBSCRIBE", destination="short"), "precondition_failed"),
         ({}, frame("SEND", destination="q", user_id="other"), "precondition_failed"),

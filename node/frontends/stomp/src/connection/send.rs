@@ -1,6 +1,7 @@
 //! SEND: checks a message, declares what it needs, and publishes it.
 
 use bytes::Bytes;
+use warren_broker::error::no_queue;
 use warren_broker::operations::{QueueDeclared, QueueSpec};
 use warren_broker::{Attributes, BrokerError, PublishOptions, QueuedMessage, Route};
 use warren_connection::Demand;
@@ -54,6 +55,9 @@ impl Connection {
 
     pub(super) async fn send(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), End> {
         let (mut route, mut message) = self.prepare_send(frame, headers).await?;
+        if route.is_empty() && Box::pin(self.require_queue(headers)).await? {
+            (route, message) = Box::pin(self.prepare_send(frame, headers)).await?;
+        }
         while !self.gate.admit(&route) {
             self.socket.held_bytes = frame.size();
             Box::pin(self.wait_out(|_| Demand::default())).await?;
@@ -65,6 +69,22 @@ impl Connection {
         let needs_confirm = headers.get("receipt").or(headers.get("transaction")).is_some();
         let token = needs_confirm.then(|| self.receipts.next_token());
         Ok(self.session.submit(&route, message, PublishOptions { token, mandatory: false }).map_err(Fault::from)?)
+    }
+
+    /// Fails if a SEND asks for a receipt and its `/amq/queue` does not exist, since STOMP has no other way to return a
+    /// message. Returns true if it has found the queue. A `/reply-queue` ends with its requester, which must not cost
+    /// the server its connection.
+    async fn require_queue(&mut self, headers: &Headers<'_>) -> Result<bool, Fault> {
+        let is_reply = headers.get("destination").is_some_and(|text| text.starts_with(b"/reply-queue/"));
+        let Destination::ExistingQueue(name) = arguments::destination(headers)? else { return Ok(false) };
+        if is_reply || headers.get("receipt").is_none() {
+            return Ok(false);
+        }
+
+        let metadata = self.stomp.broker.metadata();
+        let vhost = &self.caller.vhost;
+        let found = self.socket.while_waiting(metadata.find(|| metadata.queue_target(vhost, &name))).await;
+        found.map(|_| true).ok_or_else(|| no_queue(vhost, &name).into())
     }
 
     /// Declares the queues that a SEND needs, and returns its routed message.
