@@ -71,7 +71,7 @@ def test_a_durable_subscription_collects_messages_until_it_is_deleted(case: Case
     first.subscribe("/topic/dur", "1", **DURABLE)
     first.call("unsubscribe", "1")
     first.send("/topic/dur", "a", "b", persistent="true")
-    equal(list(case.queues()), ["stomp-subscription-gEcUF2j2rfrNYilAmbA5tg"])
+    equal([name.startswith("stomp-subscription-") for name in case.queues()], [True])
     second = case.client(1)
     second.subscribe("/topic/dur", "1", **DURABLE)
     equal(second.bodies(2), "ab")
@@ -89,6 +89,28 @@ def test_a_durable_subscription_outlasts_its_consumer_unless_it_is_auto_delete(c
     second.send("/topic/dur", "a", "b")
     second.subscribe("/topic/dur", "1", durable="true")
     equal(second.bodies(2), "ab")
+
+
+def test_a_durable_subscription_to_an_exchange_outlasts_its_consumer(case: Case) -> None:
+    first = case.client()
+    first.subscribe("/exchange/amq.direct/k", "1", durable="true")
+    first.close()
+    second = case.client(1)
+    second.send("/exchange/amq.direct/k", "a", "b")
+    second.subscribe("/exchange/amq.direct/k", "1", durable="true")
+    equal(second.bodies(2), "ab")
+    second.call("unsubscribe", "1", durable="true")
+    becomes(case.queues, {})
+
+
+def test_two_users_with_one_durable_id_each_get_every_message(case: Case) -> None:
+    other = case.raw(**case.add_user("other"))
+    other.call("SUBSCRIBE", destination="/topic/dur", id=1, durable="true")
+    client = case.client()
+    client.subscribe("/topic/dur", "1", durable="true")
+    client.send("/topic/dur", "a", "b", "c", "d")
+    equal(client.bodies(4), "abcd")
+    equal(len(case.queues()), 2)
 
 
 def test_a_transient_message_declares_an_ordinary_queue(case: Case) -> None:

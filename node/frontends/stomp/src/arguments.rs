@@ -73,7 +73,7 @@ pub fn temporary_queue() -> QueueSpec {
 /// How a queue gets the properties that its frame leaves out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Defaults {
-    /// `persistent` says nothing about a `/queue`, and a durable subscription to a topic outlasts its consumer.
+    /// `persistent` says nothing about a `/queue`, and a durable subscription outlasts its consumer.
     Lasting,
     /// Those of RabbitMQ and of Warren 0.9. `persistent:false` makes a `/queue` transient, and a subscription's queue
     /// is auto-delete even if it is durable.
@@ -85,6 +85,7 @@ pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>, defaults: Def
     let is_queue = matches!(destination, Destination::Queue(_));
     let asked = if is_queue && defaults == Defaults::Lasting { headers.flag("durable") } else { durable(headers) };
     let durable = asked.unwrap_or(is_queue);
+    let is_lasting = durable && defaults == Defaults::Lasting && headers.flag("exclusive") != Some(true);
     let (queue_name, exclusive, auto_delete) = match destination {
         Destination::Queue(name) | Destination::ExistingQueue(name) => (name.to_string(), !durable, !durable),
         Destination::Topic(key) => {
@@ -93,10 +94,9 @@ pub fn queue(destination: &Destination<'_>, headers: &Headers<'_>, defaults: Def
             let is_private =
                 !durable && name(headers, "x-queue-name")?.is_none() && headers.flag("auto-delete") != Some(false);
             let is_implied = is_private && headers.flag("exclusive").is_none();
-            let is_lasting = durable && defaults == Defaults::Lasting && headers.flag("exclusive") != Some(true);
             (if is_implied { topic_queue() } else { subscription_queue(key, headers)? }, is_private, !is_lasting)
         }
-        Destination::Exchange { key, .. } => (subscription_queue(key, headers)?, true, true),
+        Destination::Exchange { key, .. } => (subscription_queue(key, headers)?, !is_lasting, !is_lasting),
     };
     let mut arguments = FieldTable::new();
     for name in TEXT_ARGUMENTS {
@@ -128,7 +128,7 @@ fn topic_queue() -> String {
 }
 
 /// The name of the queue of a subscription with this binding key.
-pub fn subscription_queue(key: &str, headers: &Headers<'_>) -> Result<String, Fault> {
+fn subscription_queue(key: &str, headers: &Headers<'_>) -> Result<String, Fault> {
     let durable_id = match durable(headers) {
         Some(true) => Some(name(headers, "id")?.ok_or(Fault::UnnamedDurable)?),
         Some(false) | None => None,
@@ -138,6 +138,19 @@ pub fn subscription_queue(key: &str, headers: &Headers<'_>) -> Result<String, Fa
         (None, Some(id)) => durable_name(key, id),
         (None, None) => random_name(SUBSCRIPTION_PREFIX),
     })
+}
+
+/// The name of a durable subscription's queue if it is one user's, at one exchange. Returns `None` unless the frame leaves
+/// the name of such a queue to the broker.
+pub fn own_queue(user: &str, (exchange, key): (&str, &str), headers: &Headers<'_>) -> Result<Option<String>, Fault> {
+    let is_named_by_id = durable(headers) == Some(true) && name(headers, "x-queue-name")?.is_none();
+    let Some(id) = name(headers, "id")?.filter(|_| is_named_by_id) else { return Ok(None) };
+    let mut digest = Md5::new();
+    for part in [user, exchange, key, id] {
+        digest.update((part.len() as u64).to_be_bytes());
+        digest.update(part);
+    }
+    Ok(Some(format!("{SUBSCRIPTION_PREFIX}-{}", URL_SAFE_NO_PAD.encode(digest.finalize()))))
 }
 
 /// RabbitMQ's name, so that a subscriber finds its queue after a migration: the MD5 of `{Key, Id}` in Erlang's external

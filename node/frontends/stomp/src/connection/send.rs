@@ -156,9 +156,14 @@ impl Connection {
         destination: &Destination<'_>,
         headers: &Headers<'_>,
     ) -> Result<QueueDeclared, Fault> {
-        let declared = match self.declare(arguments::queue(destination, headers, Defaults::Lasting)?).await {
+        let mut spec = arguments::queue(destination, headers, Defaults::Lasting)?;
+        if let Some(name) = self.own_queue(destination, headers, &spec.name)? {
+            spec.name = name;
+        }
+        let name = spec.name.clone();
+        let declared = match self.declare(spec).await {
             Err(fault) if fault.is_lifetime_conflict() => {
-                self.declare(arguments::queue(destination, headers, Defaults::Legacy)?).await
+                self.declare(QueueSpec { name, ..arguments::queue(destination, headers, Defaults::Legacy)? }).await
             }
             declared => declared,
         };

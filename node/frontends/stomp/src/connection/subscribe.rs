@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_broker::feature_flags::Release;
 use warren_broker::operations::{BindingSpec, QueueDeclared};
 use warren_broker::{ConsumerSpec, SessionEvent};
 use warren_connection::unless_departed;
@@ -25,8 +26,8 @@ pub struct Subscription {
     pub id: Option<Box<str>>,
     pub ack: AckMode,
     queue: String,
-    /// The binding key of a `/topic`.
-    topic: Option<Box<str>>,
+    /// Whether it was made with `durable:true`, at a `/topic` or an `/exchange`.
+    is_durable: bool,
     /// The exchange and the key with which it has bound its queue.
     binding: Option<Box<(String, String)>>,
 }
@@ -69,10 +70,10 @@ impl Connection {
             }
         };
 
-        let topic = if let Destination::Topic(key) = &destination { Some(Box::from(&**key)) } else { None };
         let (exchange, key) = destination.address(&self.stomp.settings.topic_exchange);
         let binding = (!exchange.is_empty()).then(|| Box::new((exchange.to_owned(), key.to_owned())));
-        let subscription = Subscription { id: id.map(Box::from), ack, queue: queue.clone(), topic, binding };
+        let is_durable = binding.is_some() && arguments::durable(headers) == Some(true);
+        let subscription = Subscription { id: id.map(Box::from), ack, queue: queue.clone(), is_durable, binding };
         let started = match self.bind(&destination, &queue).await {
             Ok(()) => self.consume(tag.into(), subscription, &table).await,
             Err(fault) => Err(fault),
@@ -100,6 +101,25 @@ impl Connection {
         unless_departed(self.socket.abandoned(), self.declare_for(destination, headers)).await.ok_or(Fault::Left)?
     }
 
+    /// The queue that a durable subscription takes instead of the `shared` one, which RabbitMQ gives to all users with the
+    /// same key and id. A shared queue that exists has the subscriber's messages, so it is kept.
+    pub(super) fn own_queue(
+        &self,
+        destination: &Destination<'_>,
+        headers: &Headers<'_>,
+        shared: &str,
+    ) -> Result<Option<String>, Fault> {
+        let broker = &self.stomp.broker;
+        // A node of the previous release would not find the queue.
+        if matches!(destination, Destination::Queue(_)) || !broker.feature_flags().has(Release::V0_11) {
+            return Ok(None);
+        }
+        let address = destination.address(&self.stomp.settings.topic_exchange);
+        let exists = |name: &str| broker.metadata().queue_target(&self.caller.vhost, name).is_some();
+        let own = arguments::own_queue(&self.caller.user.name, address, headers)?;
+        Ok(own.filter(|own| exists(own) || !exists(shared)))
+    }
+
     async fn bind(&mut self, destination: &Destination<'_>, queue: &str) -> Result<(), Fault> {
         let (exchange, key) = destination.address(&self.stomp.settings.topic_exchange);
         if exchange.is_empty() {
@@ -125,7 +145,7 @@ impl Connection {
         let queue = self.declare(arguments::temporary_queue()).await?.name;
         let name = ShortStr::truncated(&queue);
         let subscription =
-            Subscription { id: Some(destination.into()), ack: AckMode::Auto, queue, topic: None, binding: None };
+            Subscription { id: Some(destination.into()), ack: AckMode::Auto, queue, is_durable: false, binding: None };
         self.consume(tag, subscription, &FieldTable::new()).await?;
         self.catch_up(None).map(|()| name)
     }
@@ -189,8 +209,8 @@ impl Connection {
     pub(super) async fn unsubscribe(&mut self, headers: &Headers<'_>) -> Result<(), Fault> {
         let tag = Bytes::from(tag(headers)?);
         let subscription = self.subscriptions.get(&tag).ok_or(Fault::UnknownSubscription)?;
-        let durable_topic = subscription.topic.as_ref().filter(|_| arguments::durable(headers) == Some(true));
-        let durable_queue = durable_topic.map(|key| arguments::subscription_queue(key, headers)).transpose()?;
+        let deletes_queue = subscription.is_durable && arguments::durable(headers) == Some(true);
+        let durable_queue = deletes_queue.then(|| subscription.queue.clone());
 
         // Forget the consumer before waiting. The client has dropped its handler, and needs no error when an
         // auto-delete queue is deleted as a result.
