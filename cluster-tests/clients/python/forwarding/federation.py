@@ -62,6 +62,22 @@ def test_an_exchange_follows_its_bindings(home: Site, peer: Site) -> None:
     await_mirrored(peer)
 
 
+def test_a_link_and_a_shovel_bind_an_exchange_that_was_declared_anew(home: Site, peer: Site) -> None:
+    subscribe(home, "k")
+    home.policy("^x$")
+    home.upstream(peer.address)
+    home.links(1)
+    home.shovel(src_uri=peer.address, src_exchange="x", src_exchange_key="k", dest_queue="shovelled")
+    home.shovel_status(state="running")
+
+    peer.channel.exchange_delete("x")
+    peer.channel.exchange_declare("x", "topic", durable=True)
+    until(lambda: peer.api("GET", f"exchanges/{peer.v}/x/bindings/source"), lambda bindings: len(bindings) == 2)
+    peer.publish("k", range(5), "x")
+    home.expect("q", range(5))
+    home.expect("shovelled", range(5))
+
+
 def test_a_queue_at_a_lost_upstream_is_a_finding_until_it_is_forgotten(home: Site, peer: Site) -> None:
     def findings() -> list[dict]:
         found = home.api("GET", "health/findings")["findings"]

@@ -21,6 +21,7 @@ mod lease;
 mod placement;
 mod problem;
 mod pump;
+mod rebinding;
 mod refusals;
 mod rejected;
 mod rewrite;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use warren_broker::error::no_exchange;
 use warren_client::Uri;
 use warren_metastore::projections::ExchangeView;
@@ -23,6 +23,7 @@ use crate::error::Result;
 use crate::former::{self, Owner};
 use crate::job::{Key, hash};
 use crate::pump::{Pump, Transform};
+use crate::rebinding;
 use crate::refusals::OnRefusal;
 use crate::rewrite;
 use crate::worker::{Pumps, Worker};
@@ -107,6 +108,7 @@ impl Link<'_> {
         let mut work = pin!(work);
         let mut poll = tokio::time::interval(BINDING_POLL);
         poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        let mut rebind_at = rebinding::next(self.mirror.bindings.len());
         loop {
             tokio::select! {
                 () = &mut work => return Ok(Served::WorkDone),
@@ -119,6 +121,10 @@ impl Link<'_> {
                         return Ok(Served::Renamed);
                     }
                     self.mirror.update(&mut *self.pump.source, &self.internal).await?;
+                    if rebind_at <= Instant::now() {
+                        self.pump.source.apply(self.mirror.copies(&self.internal).collect()).await?;
+                        rebind_at = rebinding::next(self.mirror.bindings.len());
+                    }
                 }
             }
             if self.is_subscribed {
@@ -264,9 +270,7 @@ impl Mirror<'_> {
             self.declare_internal(end, new).await?;
         }
         let mut methods = vec![bind(new, "", &self.queue)];
-        methods.extend(
-            self.bindings.iter().filter_map(|(key, arguments)| self.copy(new, key, arguments)).map(Method::from),
-        );
+        methods.extend(self.copies(new));
         methods.push(ExchangeDelete { exchange: short(old), ..Default::default() }.into());
         end.apply(methods).await.map(drop)
     }
@@ -292,6 +296,11 @@ impl Mirror<'_> {
             }
         }
         end.apply(vec![declare(ExchangeKind::Fanout.name()).into()]).await.map(drop)
+    }
+
+    /// The methods that bind the `internal` exchange as the downstream's is bound.
+    fn copies(&self, internal: &str) -> impl Iterator<Item = Method> {
+        self.bindings.iter().filter_map(move |(key, arguments)| self.copy(internal, key, arguments)).map(Method::from)
     }
 
     fn copy(&self, internal: &str, key: &[u8], arguments: &[u8]) -> Option<ExchangeBind> {

@@ -8,14 +8,15 @@ mod transform;
 
 use std::sync::Arc;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use warren_client::Uri;
 
-use crate::end::topology::{check_exchange, check_queue, delete_queue, durable_queue, ensure_queue};
+use crate::end::topology::{bind, check_exchange, check_queue, delete_queue, durable_queue, ensure_queue};
 use crate::end::{self, End, Sink, Subscription};
 use crate::error::{Error, Result};
 use crate::former::{self, Owner};
 use crate::pump::{self, Pump};
+use crate::rebinding;
 use crate::status::State;
 use crate::worker::{Ended, Pumps, Worker};
 use definition::DeleteAfter;
@@ -80,7 +81,7 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, pumps
         std::future::pending::<Error>().await
     };
     let work = async {
-        if let Err(error) = forward(worker, shovel, &from, pump, &subscription, Until::Finished).await {
+        if let Err(error) = forward(worker, shovel, &from, pump, &subscription, &origin, Until::Finished).await {
             // The shovel's own queue has no delivery limit to speak of.
             if matches!(origin, Origin::Named) && pump.holds_message_at_risk() && !shovel.reconnect_delay.is_zero() {
                 forward_from_memory(worker, shovel, &from, pump, &subscription).await?;
@@ -111,7 +112,7 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, pumps
 
 /// Ends a shovel that has moved its count. The rest of its own queue is not wanted, and a removal would forward it.
 async fn finish(pump: &mut Pump, queue: &str, origin: &Origin) -> Result<Ended> {
-    if matches!(origin, Origin::Durable) {
+    if matches!(origin, Origin::Durable(_)) {
         pump.source.apply(vec![delete_queue(queue)]).await?;
     }
     Ok(Ended::Finished)
@@ -132,7 +133,7 @@ async fn forward_from_memory(
         worker.follow(pump);
         replace_destination(worker, shovel, from, pump).await?;
     }
-    forward(worker, shovel, from, pump, subscription, Until::Empty).await.map(drop)
+    forward(worker, shovel, from, pump, subscription, &Origin::Named, Until::Empty).await.map(drop)
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -150,13 +151,25 @@ async fn forward(
     from: &Uri,
     pump: &mut Pump,
     subscription: &Subscription<'_>,
+    origin: &Origin,
     until: Until,
 ) -> Result<Ended> {
+    let mut rebind_at = rebinding::next(1);
     while !pump.is_finished() && (until != Until::Empty || pump.holds_messages()) {
         worker.follow(pump);
         pump.free_window(subscription).await?;
 
-        let Err(error) = pump.turn().await else { continue };
+        let turned = match origin {
+            Origin::Named => pump.turn().await,
+            // The deadline comes first, since a busy pump's turn is always ready.
+            Origin::Durable(feed) if rebind_at <= Instant::now() => {
+                pump.source.apply(vec![bind(&feed.exchange, &feed.key, subscription.queue)]).await?;
+                rebind_at = rebinding::next(1);
+                continue;
+            }
+            Origin::Durable(_) => timeout_at(rebind_at, pump.turn()).await.unwrap_or(Ok(())),
+        };
+        let Err(error) = turned else { continue };
         if !pump.destination_failed() || shovel.reconnect_delay.is_zero() {
             return Err(error);
         }
@@ -263,8 +276,8 @@ async fn open(worker: &Worker, side: &Side) -> Result<(Box<dyn End>, Uri, Termin
 enum Origin {
     /// The one that its definition names.
     Named,
-    /// Its [own](own_queue).
-    Durable,
+    /// Its [own](own_queue), with what feeds it.
+    Durable(Feed),
 }
 
 /// What to subscribe to.
@@ -281,7 +294,7 @@ async fn source_queue(
         }
         Terminus::Exchange { name, key } => Feed { exchange: name.unwrap_or_default(), key: key.unwrap_or_default() },
     };
-    Ok((own_queue::declare(worker, shovel, source, uri, &feed).await?, Origin::Durable))
+    Ok((own_queue::declare(worker, shovel, source, uri, &feed).await?, Origin::Durable(feed)))
 }
 
 /// Both ends by the keys of a definition, without credentials.
