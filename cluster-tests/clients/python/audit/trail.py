@@ -156,8 +156,8 @@ def test_every_change_is_recorded_and_routine_has_room_of_its_own(node):
         node.ctl(command)
     assert node.history(category="admin") == before
 
-    for command in ("stop_app", "reset", "start_app"):
-        node.ctl(command)
+    for words in (["stop_app"], ["reset", "--force"], ["start_app"]):
+        node.ctl(*words)
     events = [entry["event"] for entry in node.history(event="operation", user="rmq-cli", limit=3)]
     assert events == ["operation.start_app", "operation.reset", "operation.stop_app"]
     assert "operation.reset" in audit.read_text() and "hunter2" not in audit.read_text()
