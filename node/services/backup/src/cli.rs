@@ -251,7 +251,7 @@ impl<C: Command> Invocation<C> {
         if !quiet && let Some(verb) = verb {
             tell(&format!("{verb} {} in {:.1} s", counts(&status), started.elapsed().as_secs_f64()));
             if let count @ 1.. = status.queues_restored_before {
-                tell(&format!("{count} queues had this backup already"));
+                tell(&format!("Queues that had this backup already: {count}"));
             }
         }
         Ok(warnings.len())
