@@ -2,6 +2,7 @@
 
 import os
 import signal
+from urllib.parse import quote
 
 from freezing import freeze
 from harness.wait import until
@@ -21,6 +22,30 @@ def test_a_shovel_waits_at_the_quota(home: Site) -> None:
     assert home.depth("b") == 0
     home.api("DELETE", f"vhost-limits/{home.v}/max-bytes")
     home.expect("b", range(10))
+
+
+def test_a_blocked_link_does_not_use_up_the_delivery_limit_of_its_upstream(home: Site, peer: Site) -> None:
+    peer.fill("q", 1, x_queue_type="quorum", x_delivery_limit=12)
+    for _ in range(10):
+        peer.channel.basic_reject(until(lambda: peer.channel.basic_get("q")[0]).delivery_tag)
+
+    home.queue("q")
+    got = []
+    home.channel.basic_consume("q", lambda *delivery: got.append(delivery[-1]), auto_ack=True)
+    home.api("PUT", f"vhost-limits/{home.v}/max-bytes", {"value": 0})
+    home.policy("^q$")
+    home.upstream(peer.uri)
+    peer.await_depth("q", 0)
+
+    [consumer] = until(lambda: peer.api("GET", f"consumers/{peer.v}"))
+    peer.api("DELETE", "connections/" + quote(consumer["channel_details"]["connection_name"], safe=""))
+    until(lambda: home.links(1, "error"), lambda links: "stopped reading" in links[0]["error"])
+    peer.await_depth("q", 1)
+
+    home.api("DELETE", f"vhost-limits/{home.v}/max-bytes")
+    until(lambda: home.channel.connection.process_data_events(0.1) or got)
+    assert got[0] == b"0"
+    home.links(1)
 
 
 @alone

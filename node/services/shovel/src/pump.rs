@@ -184,7 +184,7 @@ impl Pump {
     pub async fn detach_source(&mut self) {
         let cause = self.problem().unwrap_or("the destination is full, blocked or down");
         let problem = format!(
-            "stopped reading, because the source may drop a message at its delivery limit; the shovel goes on once the \
+            "stopped reading, because the source may drop a message at its delivery limit; forwarding goes on once the \
              destination takes the messages that it holds, or when it is restarted: {cause}"
         );
         self.detachment = Some(Detachment { problem, remaining: self.progress().remaining });

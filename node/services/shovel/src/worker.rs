@@ -300,6 +300,13 @@ impl Worker {
             pump.drain().await;
             pump.close(self.close_timeout()).await;
         }
+        if let (Task::Exchange(upstream) | Task::Queue(upstream), Some(pump)) = (task, &mut pumps.forward)
+            && outcome.as_ref().is_err_and(|error| !matches!(error, Error::Panicked))
+            && !upstream.moves
+            && !upstream.reconnect_delay.is_zero()
+        {
+            self.forward_messages_at_risk(pump).await;
+        }
         if let Some(mut pump) = pumps.forward.take() {
             if outcome.is_ok() {
                 pump.drain().await;
@@ -308,5 +315,21 @@ impl Worker {
             pump.close(self.close_timeout()).await;
         }
         outcome
+    }
+
+    /// Forwards what a link holds after its upstream has failed, if a few more subscriptions could make the upstream
+    /// drop one of those messages at its delivery limit. The originals later arrive as duplicates.
+    #[warren_env::boxed]
+    async fn forward_messages_at_risk(&self, pump: &mut Pump) {
+        if !pump.holds_message_at_risk() || pump.destination_failed() {
+            return;
+        }
+        pump.detach_source().await;
+        while pump.holds_messages() {
+            self.follow(pump);
+            if let Err(error) = pump.turn().await {
+                return self.failed(State::Failed, &error);
+            }
+        }
     }
 }
