@@ -108,6 +108,13 @@ impl Wan {
         self.changes_at = Some(now() + self.rng.u64(500..5_000));
     }
 
+    /// Mends a link whose condition is being drawn. One that a story has set stays as it is.
+    pub fn end_faults(&mut self) {
+        if self.changes_at.is_some() {
+            self.set(Condition::Sound);
+        }
+    }
+
     pub fn step(&mut self, worlds: [&World; 2]) {
         use Condition::*;
         if self.changes_at.is_some_and(|at| at <= now()) {

@@ -29,6 +29,9 @@ const POLL_MS: u64 = 100;
 const TIMEOUT_MS: u64 = 150_000;
 /// How long the faults go on once a promotion was ordered.
 const PROMOTION_FAULTS_MS: u64 = 8_000;
+/// How long the link goes on failing while a command is repeated. Over a distant link, a switchover needs most of its
+/// timeout without a fault, which a seed may never draw.
+const COMMAND_FAULTS_MS: u64 = 90_000;
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// By how much the nodes of a cluster may disagree on its time.
 pub const CLOCK_TOLERANCE_MS: u64 = 50;
@@ -174,7 +177,11 @@ impl Sites {
         E: std::error::Error + Send + 'static,
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
+        let mut mend_link_at = Some(now() + COMMAND_FAULTS_MS);
         self.until(|sites| {
+            if mend_link_at.take_if(|at| *at <= now()).is_some() {
+                sites.wan.end_faults();
+            }
             let world = sites.world(site);
             let command = command.clone();
             let outcome = sites.attempt(site, async move { world.operate(world.any_node(), command).await });
