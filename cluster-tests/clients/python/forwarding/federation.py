@@ -67,7 +67,7 @@ def test_a_link_and_a_shovel_bind_an_exchange_that_was_declared_anew(home: Site,
     home.policy("^x$")
     home.upstream(peer.address)
     home.links(1)
-    home.shovel(src_uri=peer.address, src_exchange="x", src_exchange_key="k", dest_queue="shovelled")
+    home.shovel(src_uri=peer.uri, src_exchange="x", src_exchange_key="k", dest_queue="shovelled")
     home.shovel_status(state="running")
 
     peer.channel.exchange_delete("x")
