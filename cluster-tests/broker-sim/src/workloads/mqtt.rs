@@ -61,8 +61,11 @@ pub async fn start_wills(world: &Rc<World>, topic: &str) {
                 other => other.map(|_| PublishResult::Confirmed),
             };
             world.sleep(500..600).await;
-            // A connection that breaks may lose its DISCONNECT, and a node that fails may lose a will that it is sending.
-            if let Some(outcome) = outcome.ok().filter(|_| world.was_calm(node, NEEDS, began)) {
+            // A connection that breaks may lose its DISCONNECT. A node that fails may lose a will that it is sending, or
+            // not record that it has sent it, so that the guarantees allow a second one.
+            if !world.was_calm(node, NEEDS, began) {
+                ledger.allow_copy(id);
+            } else if let Ok(outcome) = outcome {
                 ledger.resolve(id, outcome);
             }
         }
