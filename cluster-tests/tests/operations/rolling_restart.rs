@@ -339,18 +339,22 @@ fn a_release_that_cannot_take_over_restarts_no_node() {
         let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
         amqp::declare_quorum(&channel, "new").await.unwrap();
     });
-    wait_for("the queue's replicas", SOON, || {
-        let replicas = cluster[0].ctl_rows(&["versions"])?;
-        (replicas.iter().filter(|replica| replica["effective"] == 10).count() == 3).then_some(())
-    });
+    let await_version = |node: &Node, version: u64| {
+        wait_for("the queue's replicas", SOON, || {
+            let replicas = node.ctl_rows(&["versions"])?;
+            (replicas.iter().filter(|replica| replica["effective"] == version).count() == 3).then_some(())
+        });
+    };
+    await_version(&cluster[0], 10);
     cluster[0].ctl_ok(&["rolling_restart", "--dry-run"]);
     cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.11.0"]);
     assert_fails(&cluster[0], &[], 69, "release 0.10.0 cannot start, because warren_0.11.0 is enabled");
 
     // A limit that is set too late has the effect of an old release.
+    await_version(&cluster[0], 11);
     install(&warren_binary(), &installed);
     add_line(&cluster[1], LIMIT);
-    assert_fails(&cluster[0], &[], 69, "machine version 10, and it would offer only 9");
+    assert_fails(&cluster[0], &[], 69, "machine version 11, and it would offer only 9");
     assert_eq!(boots(&cluster), [1, 1, 1]);
 
     // A supervisor makes no check, so the next plan has to name the node.

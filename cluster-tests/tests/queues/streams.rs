@@ -69,6 +69,11 @@ fn clients_of_all_protocols_publish_and_replay() {
 }
 
 #[test]
+fn a_crowd_of_new_names_displaces_no_stored_offset() {
+    suite("names");
+}
+
+#[test]
 fn operators_manage_consumer_groups() {
     suite("consumer_groups");
 }

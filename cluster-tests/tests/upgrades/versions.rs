@@ -43,7 +43,7 @@ fn an_old_member_holds_its_queue_back_until_its_node_is_upgraded() {
     assert_eq!(told.len(), 3, "{told:?}");
     let old = told.iter().find(|(node, ..)| node == "w3@localhost").unwrap();
     assert_eq!(old.2, "1..9");
-    assert!(told.iter().filter(|(node, ..)| node != "w3@localhost").all(|(.., known)| known == "1..10"), "{told:?}");
+    assert!(told.iter().filter(|(node, ..)| node != "w3@localhost").all(|(.., known)| known == "1..11"), "{told:?}");
 
     // An absent member holds it back as well.
     cluster[2].stop(Stop::Terminate);
@@ -52,11 +52,11 @@ fn an_old_member_holds_its_queue_back_until_its_node_is_upgraded() {
 
     cluster[2].configure(|text| text.replace(OLD, ""));
     cluster.restart(2);
-    wait_effective(&cluster[0], "upgraded", &[10, 10, 10]);
+    wait_effective(&cluster[0], "upgraded", &[11, 11, 11]);
     // Its log now holds both versions' entries, and is replayed.
     cluster.kill_all();
     cluster.start_all();
-    wait_effective(&cluster[1], "upgraded", &[10, 10, 10]);
+    wait_effective(&cluster[1], "upgraded", &[11, 11, 11]);
     load.finish();
 }
 
@@ -68,7 +68,7 @@ fn a_queue_is_released_when_the_old_member_is_removed_and_does_not_take_it_again
     wait_effective(&cluster[0], "released", &[9, 9, 9]);
     cluster[2].stop(Stop::Kill);
     cluster[0].ctl_ok(&["delete_member", "released", "w3@localhost"]);
-    wait_effective(&cluster[0], "released", &[10, 10]);
+    wait_effective(&cluster[0], "released", &[11, 11]);
     cluster.restart(2);
     let refused = cluster[0].ctl(&["add_member", "released", "w3@localhost"]);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -76,7 +76,7 @@ fn a_queue_is_released_when_the_old_member_is_removed_and_does_not_take_it_again
         refused.status.code() == Some(69) && why.contains("w3@localhost") && why.contains("machine version"),
         "{why}"
     );
-    assert_eq!(effective(&cluster[1], "released"), [10, 10]);
+    assert_eq!(effective(&cluster[1], "released"), [11, 11]);
     // New queues begin with what all of their nodes know.
     amqp::declare_and_publish(&cluster[1], "next");
     wait_effective(&cluster[1], "next", &[9, 9, 9]);
@@ -86,7 +86,7 @@ fn a_queue_is_released_when_the_old_member_is_removed_and_does_not_take_it_again
 fn a_node_that_was_downgraded_stops_its_members_alone_and_keeps_their_logs() {
     let mut cluster = Cluster::start(3);
     amqp::declare_and_publish(&cluster[0], "kept");
-    wait_effective(&cluster[0], "kept", &[10, 10, 10]);
+    wait_effective(&cluster[0], "kept", &[11, 11, 11]);
     cluster[2].stop(Stop::Terminate);
     cluster[2].configure(|text| text + OLD);
     cluster.restart(2);
@@ -99,7 +99,7 @@ fn a_node_that_was_downgraded_stops_its_members_alone_and_keeps_their_logs() {
     cluster[2].stop(Stop::Terminate);
     cluster[2].configure(|text| text.replace(OLD, ""));
     cluster.restart(2);
-    wait_effective(&cluster[0], "kept", &[10, 10, 10]);
+    wait_effective(&cluster[0], "kept", &[11, 11, 11]);
     cluster[0].stop(Stop::Kill);
     amqp::declare_and_publish(&cluster[1], "kept");
 }
@@ -134,6 +134,9 @@ fn groups_rise_to_the_version_of_the_previous_release_before_the_upgrade_is_fina
     cluster.restart(2);
     wait_all(&cluster[0], 10);
     wait_for("the idle queue to get the new default", SOON, || delivery_limit(&cluster[0])?.is_none().then_some(()));
+
+    cluster[0].ctl_ok(&["enable_feature_flag", "warren_0.11.0"]);
+    wait_all(&cluster[0], 11);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::MachineVersion;
 use warren_proto::stream::Chunk;
+use warren_queues::quorum::LATEST;
 use warren_queues::stream::{Effect, Stream};
 
 const VERSION: MachineVersion = MachineVersion(1);
@@ -24,7 +25,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
             continue;
         }
         now_ms += u64::from(*pause);
-        for effect in stream.apply(&Batch::parse(batch.finish(now_ms)).expect("a batch can be read"), 1) {
+        for effect in stream.apply(&Batch::parse(batch.finish(now_ms)).expect("a batch can be read"), 1, LATEST) {
             if let Effect::Write { chunk, .. } = effect {
                 assert_eq!(Chunk::split_from(&mut chunk.stored().clone()), Ok(chunk));
             }

@@ -16,6 +16,7 @@
 //! | [`MV8`] | After a change of leader, a mirrored queue does not mark its backlog as redelivered for a consumer with the [`EXACT_MARKS_ARGUMENT`]. A [`Commit`] settles deliveries and accepts their results in one entry. The [results](Queue::results) wait in a second outbox, which prevents expiry, and stops deliveries when it is full. |
 //! | [`MV9`] | A new [`Config::consumer_timeout_ms`] reaches the consumers that have no timeout of their own, and the messages that they hold. Consumers that attached at an earlier version keep their timeout. A message can be [deferred](Operation::Defer) under a token, and a [`Claim`] delivers it before its time. |
 //! | [`MV10`] | A ready message expires wherever it stands. A queue can [keep poison messages](Config::keeps_poison). A message whose consumers keep ending is delivered alone. The outbox takes any number of dead letters, and only its worker drops some. After a change of leader, a mirrored queue marks only the messages that a consumer has held. The annotations of a requeued message stay in the log. A consumer's timeout can be [postponed](Operation::Postpone). A quorum queue honours an [exclusive consumer](Mirroring::AttachExclusive). |
+//! | [`MV11`] | Only [streams](crate::stream) change. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 
@@ -79,7 +80,7 @@ pub use options::{DeliveryRate, Options, Schedule, Scheduled, Via};
 pub use outbox::Stamped;
 pub use overview::{ConsumerInfo, ConsumerStatus, GateCounts, Overview};
 pub use state::{Meta, Queue};
-pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, MV6, MV7, MV8, MV9, MV10, OLDEST_SERVED, SUPPORTED};
+pub use version::{LATEST, MV1, MV2, MV3, MV4, MV5, MV6, MV7, MV8, MV9, MV10, MV11, OLDEST_SERVED, SUPPORTED};
 
 /// The reply to a command of a quorum queue.
 pub type Reply = crate::reply::Reply<Delivered>;

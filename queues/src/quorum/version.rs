@@ -24,10 +24,12 @@ pub const MV8: MachineVersion = MachineVersion(8);
 pub const MV9: MachineVersion = MachineVersion(9);
 /// The tenth version.
 pub const MV10: MachineVersion = MachineVersion(10);
+/// The eleventh version.
+pub const MV11: MachineVersion = MachineVersion(11);
 /// The version that a new group starts at if all its members support it.
-pub const LATEST: MachineVersion = MV10;
+pub const LATEST: MachineVersion = MV11;
 /// The oldest version at which a queue serves clients. Earlier ones are only replayed from stored logs: a leader raises
 /// its queue to this version before it appends a command.
 pub const OLDEST_SERVED: MachineVersion = MV9;
 /// What this binary can apply.
-pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV10;
+pub const SUPPORTED: RangeInclusive<MachineVersion> = MV1..=MV11;

@@ -1,9 +1,11 @@
 //! Deduplicates publishes and packs them into chunks.
 
+use warren_proto::ids::MachineVersion;
 use warren_proto::stream::{ChunkBuilder, Entry, PublishedEntries};
 
 use super::command::{Publish, decode_append};
 use super::state::{Effect, Stream};
+use super::tracking::Outcome;
 use crate::enqueuer::FIRST_SEQ;
 
 /// One log entry while it is applied.
@@ -14,6 +16,7 @@ pub(super) struct Round<'a> {
     /// How far a chunk's timestamp is ahead of `timestamp_ms`.
     pub wall_offset_ms: i64,
     pub term: u64,
+    pub version: MachineVersion,
     pub writes: Vec<Effect>,
     pub replies: Vec<Effect>,
 }
@@ -61,8 +64,11 @@ impl Stream {
             }
         }
         if let Some(highest) = highest.filter(|_| !reference.is_empty()) {
-            let forgotten = self.sequences.set(reference, highest, round.timestamp_ms);
-            round.replies.extend(forgotten.map(Effect::SequenceForgotten));
+            match self.sequences.set(reference, highest, round.timestamp_ms, round.version) {
+                Outcome::Stored => {}
+                Outcome::Replaced(oldest) => round.replies.push(Effect::SequenceForgotten(oldest)),
+                Outcome::NoRoom => round.replies.push(Effect::NoRoomForSequence(reference.to_owned())),
+            }
         }
     }
 

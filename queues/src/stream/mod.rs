@@ -5,7 +5,8 @@
 //!
 //! | machine version | change |
 //! |---|---|
-//! | 1 to 3 | the first; streams share their version numbers with quorum queues |
+//! | 1 to 10 | The first. Streams share their version numbers with quorum queues. |
+//! | 11 | A name is forgotten only after a week without use, and a query counts as a use. Before, each new name beyond 16,384 replaced the oldest. |
 
 mod append;
 mod command;
@@ -21,4 +22,5 @@ mod tracking;
 pub use command::{begin_append, encode_control, encode_publish, encode_wall_offset, entry_ranges, frame_head};
 pub use restore::Restored;
 pub use state::{Effect, MAX_INITIAL_OFFSET, Stream};
+pub use tracking::{Crowding, KEPT_NAMES};
 pub use warren_proto::peer::stream_command::Operation;

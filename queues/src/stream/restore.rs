@@ -38,7 +38,7 @@ impl Stream {
             Restored::Sequence => &mut self.sequences,
         };
         if let (None, Ok(value)) = (tracking.get(reference), body.try_into()) {
-            tracking.set(reference, u64::from_be_bytes(value), round.timestamp_ms);
+            tracking.restore(reference, u64::from_be_bytes(value), round.timestamp_ms, round.version);
         }
     }
 
@@ -52,7 +52,7 @@ impl Stream {
             return;
         }
 
-        self.sequences.set(reference, chunk.next_offset(), round.timestamp_ms);
+        self.sequences.restore(reference, chunk.next_offset(), round.timestamp_ms, round.version);
         self.segments.skip_to(chunk.first_offset(), round.timestamp_ms);
         let after = self.segments.push(&chunk, self.config.segment_bytes, round.timestamp_ms);
         round.writes.push(Effect::Write { after, chunk });

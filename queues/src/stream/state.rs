@@ -1,11 +1,12 @@
 //! The replicated state, and how commands change it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 
 use bytes::Bytes;
 use prost::Message as _;
 use warren_proto::batch::Batch;
-use warren_proto::ids::SessionRef;
+use warren_proto::ids::{MachineVersion, SessionRef};
 use warren_proto::peer::{
     StreamCommand, StreamConfig, StreamConsumer, StreamEnqueuer, StreamReply, StreamSegment, StreamSnapshot,
 };
@@ -16,7 +17,7 @@ use super::append::Round;
 use super::command::{APPEND, CONTROL, WALL_OFFSET};
 use super::consumers::Consumers;
 use super::segments::Segments;
-use super::tracking::Tracking;
+use super::tracking::{Crowding, Outcome, Tracking};
 use crate::DecodeError;
 use crate::outbox::Receipts;
 use crate::wire::Reader;
@@ -86,10 +87,14 @@ pub enum Effect {
         /// Its tag.
         tag: Bytes,
     },
-    /// The offset that was stored under this name is forgotten, to make room for a new name.
+    /// The offset that was stored under this name is forgotten, because the stream has too many names.
     OffsetForgotten(String),
-    /// The sequence number of the publisher with this name is forgotten, to make room for a new name.
+    /// The sequence number of the publisher with this name is forgotten, because the stream has too many names.
     SequenceForgotten(String),
+    /// No offset was stored under this new name, because the table is full.
+    NoRoomForOffset(String),
+    /// The sequence number of the publisher with this new name is not remembered, because the table is full.
+    NoRoomForSequence(String),
 }
 
 /// A stream without its messages.
@@ -119,16 +124,22 @@ impl Stream {
     }
 
     /// Applies a log entry of `term`. Changes to files come first in the result. Undecodable commands change nothing.
-    pub fn apply(&mut self, batch: &Batch, term: u64) -> Vec<Effect> {
+    pub fn apply(&mut self, batch: &Batch, term: u64, version: MachineVersion) -> Vec<Effect> {
         let commands: Vec<Bytes> = batch.iter().collect();
         let mut round = Round {
             chunk: ChunkBuilder::default(),
             timestamp_ms: batch.ts_ms(),
             wall_offset_ms: 0,
             term,
+            version,
             writes: Vec::new(),
             replies: Vec::new(),
         };
+
+        // Unused names go first, so that the entry's new names find their room.
+        let now_ms = round.timestamp_ms;
+        round.replies.extend(iter::from_fn(|| self.offsets.forget_unused(now_ms)).map(Effect::OffsetForgotten));
+        round.replies.extend(iter::from_fn(|| self.sequences.forget_unused(now_ms)).map(Effect::SequenceForgotten));
 
         for command in &commands {
             match &command[..] {
@@ -160,9 +171,14 @@ impl Stream {
                 round.writes.extend(self.segments.discard(*first).then_some(Effect::Discard(*first)))
             }
             Operation::StoreOffset(offset) => {
-                let forgotten = self.offsets.set(&offset.reference, offset.value, round.timestamp_ms);
-                effects.extend(forgotten.map(Effect::OffsetForgotten));
+                match self.offsets.set(&offset.reference, offset.value, round.timestamp_ms, round.version) {
+                    Outcome::Stored => {}
+                    Outcome::Replaced(oldest) => effects.push(Effect::OffsetForgotten(oldest)),
+                    Outcome::NoRoom => effects.push(Effect::NoRoomForOffset(offset.reference.clone())),
+                }
             }
+            Operation::QueryOffset(reference) => self.offsets.touch(reference, round.timestamp_ms, round.version),
+            Operation::QuerySequence(reference) => self.sequences.touch(reference, round.timestamp_ms, round.version),
             Operation::Subscribe(consumer) => self.consumers.add(session, consumer, effects),
             Operation::Unsubscribe(tag) => self.consumers.remove(|of, c| of == session && c.tag == *tag, effects),
             Operation::StepDown(tag) => self.consumers.step_down(session, tag, effects),
@@ -171,10 +187,7 @@ impl Stream {
             Operation::NodeLost(node) => {
                 self.consumers.remove(|of, c| of.node.0 == *node && !c.group.is_empty(), effects)
             }
-            Operation::QueryOffset(_)
-            | Operation::QuerySequence(_)
-            | Operation::QueryStatus(_)
-            | Operation::QueryActivity(_) => {}
+            Operation::QueryStatus(_) | Operation::QueryActivity(_) => {}
         }
 
         if correlation != 0 {
@@ -228,9 +241,15 @@ impl Stream {
         self.segments.list.iter().copied().collect()
     }
 
-    /// The log time from which the oldest segment is too old. The next entry after that time deletes it.
+    /// The log time from which the oldest segment or name is too old. The next entry after that time deletes it.
     pub fn expires_at(&self) -> Option<u64> {
-        self.segments.expires_at(&self.config)
+        let names = [self.offsets.expires_at(), self.sequences.expires_at()];
+        names.into_iter().flatten().chain(self.segments.expires_at(&self.config)).min()
+    }
+
+    /// How full the fuller of its two tables of names is.
+    pub fn crowding(&self) -> Crowding {
+        self.offsets.crowding().max(self.sequences.crowding())
     }
 
     /// The consumers, in order of registration.

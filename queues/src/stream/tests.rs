@@ -4,8 +4,9 @@ use warren_proto::batch::{Batch, BatchBuilder};
 use warren_proto::ids::{MachineVersion, NodeId, SessionRef};
 use warren_proto::peer::{StreamActivity, StreamCommand, StreamConfig, StreamConsumer, StreamSegment, StreamSnapshot};
 
-use super::tracking::{MAX_REFERENCES, Tracking};
+use super::tracking::{MAX_BYTES, NAME_OVERHEAD, Outcome, Tracking, UNUSED_MS};
 use super::*;
+use crate::quorum::{LATEST, MV10};
 
 fn session(id: u64) -> SessionRef {
     SessionRef { node: NodeId(id), incarnation: 1, id }
@@ -15,7 +16,7 @@ fn session(id: u64) -> SessionRef {
 fn apply(stream: &mut Stream, now_ms: u64, encode: impl FnOnce(&mut BytesMut)) {
     let mut batch = BatchBuilder::new(MachineVersion(1));
     batch.push(MachineVersion(1), encode).unwrap();
-    stream.apply(&Batch::parse(batch.finish(now_ms)).unwrap(), 1);
+    stream.apply(&Batch::parse(batch.finish(now_ms)).unwrap(), 1, LATEST);
     assert_eq!(Stream::decode(&stream.encode()).unwrap(), *stream);
 }
 
@@ -124,7 +125,7 @@ fn timestamps_follow_the_wall_clock_and_retention_does_not() {
             encode_publish(&frame_head("", false), &vec![0; 12].into(), &mut Default::default(), out);
         };
         batch.push(MachineVersion(1), append).unwrap();
-        stream.apply(&Batch::parse(batch.finish(start + seq)).unwrap(), 1);
+        stream.apply(&Batch::parse(batch.finish(start + seq)).unwrap(), 1, LATEST);
         assert_eq!(stream.extent().last_timestamp_ms as i64, (start + seq) as i64 + wall_offset_ms);
     }
     for (now_ms, first_offset) in [(start + 100, 0), (start + 101, 1), (start + 102, 2)] {
@@ -162,36 +163,111 @@ fn a_consumer_becomes_active_only_after_the_last_has_stepped_down_or_is_lost() {
 }
 
 #[test]
-fn a_full_table_forgets_the_least_recently_updated_reference() {
+fn version_10_forgets_the_least_recently_updated_name() {
     let mut table = Tracking::default();
-    for n in 0..MAX_REFERENCES as u64 {
-        table.set("busy", n, n);
-        table.set(&n.to_string(), n, n);
+    for n in 0..KEPT_NAMES as u64 {
+        table.set("busy", n, n, MV10);
+        table.touch("0", n, MV10);
+        table.set(&n.to_string(), n, n, MV10);
     }
     assert!(table.get("0").is_none() && table.get("1").is_some() && table.get("busy").is_some());
+    assert_eq!((table.expires_at(), table.crowding()), (None, Crowding::Few));
+}
+
+/// A name with as many bytes as make [`FULL`] of them fill a table exactly.
+fn name(number: usize) -> String {
+    format!("{number:0128}")
+}
+
+const FULL: usize = MAX_BYTES / (NAME_OVERHEAD + 128);
+
+/// A stream with `count` names in each table. Each was last used at the time of its number.
+fn with_names(count: usize) -> Stream {
+    let mut stream = Stream::default();
+    for number in 0..count {
+        for table in [&mut stream.offsets, &mut stream.sequences] {
+            assert_eq!(table.set(&name(number), 0, number as u64, LATEST), Outcome::Stored);
+        }
+    }
+    stream
+}
+
+/// Stores the offset 1 and publishes a message with the id 1 under a name. Returns the effects that concern names.
+fn use_name(stream: &mut Stream, reference: &str, now_ms: u64, version: MachineVersion) -> Vec<(&'static str, String)> {
+    let offset = warren_proto::peer::StreamTracked { reference: reference.into(), value: 1, updated_ms: 0 };
+    let store = StreamCommand { operation: Some(Operation::StoreOffset(offset)), ..Default::default() };
+    let seq = stream.extent().next_offset + 1;
+    let publish = |out: &mut BytesMut| {
+        let body = [&1_u64.to_be_bytes()[..], &[0; 4]].concat().into();
+        begin_append(session(1), seq, out);
+        encode_publish(&frame_head(reference, false), &body, &mut Default::default(), out);
+    };
+    let mut batch = BatchBuilder::new(version);
+    batch.push(version, |out| encode_control(&store, out)).unwrap();
+    batch.push(version, publish).unwrap();
+
+    let effects = stream.apply(&Batch::parse(batch.finish(now_ms)).unwrap(), 1, version);
+    assert_eq!(stream.extent().next_offset, seq, "the message is appended whatever becomes of its name");
+    let of_names = |effect| match effect {
+        Effect::OffsetForgotten(name) => Some(("forgot offset", name)),
+        Effect::SequenceForgotten(name) => Some(("forgot sequence", name)),
+        Effect::NoRoomForOffset(name) => Some(("no room for offset", name)),
+        Effect::NoRoomForSequence(name) => Some(("no room for sequence", name)),
+        _ => None,
+    };
+    effects.into_iter().filter_map(of_names).collect()
+}
+
+fn forgot(number: usize) -> [(&'static str, String); 2] {
+    [("forgot offset", name(number)), ("forgot sequence", name(number))]
 }
 
 #[test]
-fn a_stream_reports_the_names_that_it_forgets() {
-    let mut stream = Stream::default();
-    for n in 0..MAX_REFERENCES as u64 {
-        assert_eq!(stream.offsets.set(&format!("reader {n}"), 0, n), None);
-        assert_eq!(stream.sequences.set(&format!("writer {n}"), 0, n), None);
+fn a_new_name_replaces_the_oldest_only_up_to_version_10() {
+    assert_eq!(use_name(&mut with_names(KEPT_NAMES), "new", 1 << 20, MV10), forgot(0));
+
+    let stream = &mut with_names(KEPT_NAMES);
+    assert_eq!(stream.crowding(), Crowding::Few);
+    assert!(use_name(stream, "new", 1 << 20, LATEST).is_empty());
+    assert_eq!((stream.offsets.get(&name(0)), stream.sequences.get("new")), (Some(0), Some(1)));
+    assert_eq!(stream.crowding(), Crowding::Many);
+}
+
+#[test]
+fn only_surplus_names_that_were_neither_set_nor_queried_for_a_week_are_forgotten() {
+    let stream = &mut with_names(KEPT_NAMES + 2);
+    assert_eq!(stream.expires_at(), Some(UNUSED_MS));
+    for query in [Operation::QueryOffset(name(0)), Operation::QuerySequence(name(0))] {
+        let command = StreamCommand { operation: Some(query), ..Default::default() };
+        apply(stream, UNUSED_MS - 1, |out| encode_control(&command, out));
     }
+    assert!(use_name(stream, &name(1), UNUSED_MS, LATEST).is_empty());
+    assert_eq!(use_name(stream, &name(9), UNUSED_MS + 2, LATEST), forgot(2));
 
-    let offset = warren_proto::peer::StreamTracked { reference: "new".into(), value: 1, updated_ms: 0 };
-    let store = StreamCommand { operation: Some(Operation::StoreOffset(offset)), ..Default::default() };
-    let publish = |out: &mut BytesMut| {
-        begin_append(session(1), 1, out);
-        encode_publish(&frame_head("new", false), &vec![0; 12].into(), &mut Default::default(), out);
-    };
-    let mut batch = BatchBuilder::new(MachineVersion(1));
-    batch.push(MachineVersion(1), |out| encode_control(&store, out)).unwrap();
-    batch.push(MachineVersion(1), publish).unwrap();
+    assert_eq!(use_name(stream, &name(10), 100 * UNUSED_MS, LATEST), forgot(3));
+    assert_eq!((stream.expires_at(), stream.crowding()), (None, Crowding::Few));
+}
 
-    let effects = stream.apply(&Batch::parse(batch.finish(1 << 20)).unwrap(), 1);
-    assert!(effects.iter().any(|effect| matches!(effect, Effect::OffsetForgotten(name) if name == "reader 0")));
-    assert!(effects.iter().any(|effect| matches!(effect, Effect::SequenceForgotten(name) if name == "writer 0")));
+#[test]
+fn a_full_table_keeps_its_names_and_takes_new_ones_once_old_ones_have_gone() {
+    let stream = &mut with_names(FULL);
+    let new = name(FULL);
+    assert_eq!(stream.crowding(), Crowding::NearlyFull);
+    let refused = [("no room for offset", new.clone()), ("no room for sequence", new.clone())];
+    assert_eq!(use_name(stream, &new, UNUSED_MS - 1, LATEST), refused);
+    assert!(use_name(stream, &name(5), UNUSED_MS - 1, LATEST).is_empty());
+    assert_eq!([&new, &name(5)].map(|name| stream.offsets.get(name)), [None, Some(1)]);
+
+    assert_eq!(use_name(stream, &new, UNUSED_MS, LATEST), forgot(0));
+    assert_eq!((stream.offsets.get(&new), stream.sequences.get(&new)), (Some(1), Some(1)));
+
+    // A restore loses no name, and neither does a snapshot.
+    apply(stream, UNUSED_MS, |out| {
+        begin_append(session(2), 1, out);
+        let offset = 7_u64.to_be_bytes().to_vec().into();
+        encode_publish(&Restored::Offset.head("restored"), &offset, &mut Default::default(), out);
+    });
+    assert_eq!((stream.offsets.get("restored"), stream.offsets.rows().len()), (Some(7), FULL + 1));
 }
 
 #[test]

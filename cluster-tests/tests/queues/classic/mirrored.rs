@@ -73,7 +73,7 @@ fn a_queue_that_is_mirrored_during_an_upgrade_gets_a_mirror_on_the_older_node() 
     cluster[1].stop(Stop::Kill);
     cluster[1].configure(|text| text.replace(LIMIT, ""));
     cluster.restart(1);
-    await_two_voters_at(&cluster[0], 10);
+    await_two_voters_at(&cluster[0], 11);
 }
 
 /// The state of the deprecated feature, and whether it is in use.

@@ -13,6 +13,7 @@ use warren_cluster::metadata::Metadata;
 use warren_files as fs;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::{StreamCursor, StreamReplicaStatus};
+use warren_queues::stream::Crowding;
 use warren_raft::meter::Meter;
 use warren_raft::transport::Transport;
 use warren_stream_store::{Chunks, Store};
@@ -44,6 +45,8 @@ pub struct Replica {
     pub(super) repairing: AtomicBool,
     /// Its repair waits for disk space.
     pub(super) lacks_room: AtomicBool,
+    /// How many names the stream had at the last entry that this replica applied.
+    pub(super) crowding: Mutex<Crowding>,
 }
 
 impl Replica {
@@ -133,6 +136,7 @@ impl Streams {
             end: watch::Sender::new(0),
             repairing: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
+            crowding: Mutex::default(),
         });
         self.replicas.lock().insert(group, Arc::clone(&replica));
         replica
@@ -148,6 +152,12 @@ impl Streams {
     /// This node's replica of a stream, if it is open.
     pub fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
         self.replicas.lock().get(&group).cloned()
+    }
+
+    /// The streams whose replica on this node has that many names.
+    pub fn with_crowding(&self, crowding: Crowding) -> Vec<GroupId> {
+        let replicas = self.replicas.lock();
+        replicas.values().filter(|replica| *replica.crowding.lock() == crowding).map(|replica| replica.group).collect()
     }
 
     /// Applies retention.

@@ -2,6 +2,7 @@
 
 mod blobs;
 mod copy;
+mod names;
 mod peek;
 mod requests;
 mod upkeep;
@@ -30,14 +31,12 @@ use crate::queue_rpc::protocol::{EnqueueOutcome, QueueEvent, QueueReply, ToQueue
 use crate::queue_rpc::sequencer::Sequencer;
 use crate::stream::{Replica, Streams};
 
+use names::NameWarnings;
 pub(crate) use peek::peek;
 
 /// The initial offset among a member's arguments. It is not the declared argument, which the stored arguments of a
 /// member of Warren 0.8 can have although its stream began at 0.
 const START_ARGUMENT: &str = "x-warren-initial-offset";
-/// The shortest interval between two warnings about forgotten names. Clients that always choose new names would
-/// otherwise cause a line for each.
-const FORGOTTEN_WARNING_MS: u64 = 60_000;
 
 /// Puts the initial offset in a stream's record into its member's arguments, in place of any value that a client has
 /// declared under that name.
@@ -81,10 +80,7 @@ struct Leader {
     stamped: bool,
     /// Nodes with sessions that are unreachable, and since when.
     unreachable: BTreeMap<NodeId, u64>,
-    /// The names of stored offsets and of publishers that the stream has forgotten in this term.
-    forgotten_names: u64,
-    /// When the next forgotten name may be logged.
-    next_forgotten_warning: u64,
+    names: NameWarnings,
 }
 
 impl StreamMachine {
@@ -109,25 +105,6 @@ impl StreamMachine {
     /// Whether the stream has applied the settings in this node's metadata.
     pub(crate) fn is_configured(&self, group: GroupId) -> bool {
         self.streams.metadata.stream_config(group) == Some(self.stream.config())
-    }
-
-    /// Counts a name that the stream has forgotten for lack of room, and warns of it. `kind` says what was kept for it.
-    fn report_forgotten(&mut self, kind: &str, name: &str, cx: &GroupCx<'_>) {
-        self.leader.forgotten_names += 1;
-        if cx.now_ms < self.leader.next_forgotten_warning {
-            return;
-        }
-        self.leader.next_forgotten_warning = cx.now_ms + FORGOTTEN_WARNING_MS;
-
-        let Some(queue) = self.streams.metadata.queue_of_group(cx.group) else { return };
-        tracing::warn!(
-            stream = &*queue.name,
-            vhost = &*queue.vhost,
-            kind,
-            name,
-            total = self.leader.forgotten_names,
-            "stream has too many names; forgot the oldest"
-        );
     }
 
     fn close_replica(&mut self) {
@@ -210,7 +187,7 @@ impl StateMachine for StreamMachine {
         });
         self.reclaimable += entry.batch.iter().map(|command| command.len() as u64).sum::<u64>();
 
-        let effects = self.stream.apply(&entry.batch, entry.term);
+        let effects = self.stream.apply(&entry.batch, entry.term, entry.version);
         self.choose_blobs(data.len(), &effects, &replica, cx);
 
         for effect in effects {
@@ -236,8 +213,11 @@ impl StateMachine for StreamMachine {
                 }
                 Effect::OffsetForgotten(name) => self.report_forgotten("offset", &name, cx),
                 Effect::SequenceForgotten(name) => self.report_forgotten("publisher", &name, cx),
+                Effect::NoRoomForOffset(name) => self.report_no_room("offset", &name, cx),
+                Effect::NoRoomForSequence(name) => self.report_no_room("publisher", &name, cx),
             }
         }
+        *replica.crowding.lock() = self.stream.crowding();
         self.wake_readers(&replica);
     }
 
@@ -292,6 +272,7 @@ impl StateMachine for StreamMachine {
             self.streams.note_incomplete(&replica);
         }
         self.streams.repair(&replica);
+        *replica.crowding.lock() = self.stream.crowding();
         self.wake_readers(&replica);
         Ok(())
     }

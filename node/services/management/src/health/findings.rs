@@ -75,6 +75,8 @@ pub enum Problem {
     CommitsRefused,
     /// Queues without a dead-letter exchange keep retrying messages that fail every time.
     PoisonMessages,
+    /// Streams have little or no room for new names of publishers or of stored offsets.
+    TooManyStreamNames,
     /// Shovels or federation upstreams have URIs that were stored under another cluster secret.
     UndecryptableUri,
     /// A boot has not applied some objects of its definitions.
@@ -105,6 +107,8 @@ pub enum Problem {
     FewReplicas,
     /// The loss of one node or zone would stop queues whose settings ask for more redundancy, or the metadata store.
     WeakPlacement,
+    /// Streams have so many names of publishers or of stored offsets that they forget unused ones.
+    ManyStreamNames,
     /// Bindings of headers exchanges have a list or a table as a value.
     ListInBinding,
     /// A policy has keys without effect, or applies to none of its queues.
@@ -133,7 +137,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 48] = [
+    pub const ALL: [Problem; 50] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -155,6 +159,7 @@ impl Problem {
         Problem::ResultsStalled,
         Problem::CommitsRefused,
         Problem::PoisonMessages,
+        Problem::TooManyStreamNames,
         Problem::UndecryptableUri,
         Problem::SkippedDefinitions,
         Problem::ShovelFailed,
@@ -170,6 +175,7 @@ impl Problem {
         Problem::WrongClock,
         Problem::FewReplicas,
         Problem::WeakPlacement,
+        Problem::ManyStreamNames,
         Problem::ListInBinding,
         Problem::IneffectivePolicy,
         Problem::NotAtomic,
@@ -208,6 +214,7 @@ impl Problem {
             Problem::ResultsStalled => "results_stalled",
             Problem::CommitsRefused => "commits_refused",
             Problem::PoisonMessages => "poison_messages",
+            Problem::TooManyStreamNames => "too_many_stream_names",
             Problem::UndecryptableUri => "undecryptable_uri",
             Problem::SkippedDefinitions => "skipped_definitions",
             Problem::ShovelFailed => "shovel_failed",
@@ -223,6 +230,7 @@ impl Problem {
             Problem::WrongClock => "wrong_clock",
             Problem::FewReplicas => "few_replicas",
             Problem::WeakPlacement => "weak_placement",
+            Problem::ManyStreamNames => "many_stream_names",
             Problem::ListInBinding => "list_in_binding",
             Problem::IneffectivePolicy => "ineffective_policy",
             Problem::NotAtomic => "not_atomic",
@@ -247,6 +255,7 @@ impl Problem {
             | Problem::WrongClock
             | Problem::FewReplicas
             | Problem::WeakPlacement
+            | Problem::ManyStreamNames
             | Problem::ListInBinding
             | Problem::IneffectivePolicy
             | Problem::NotAtomic

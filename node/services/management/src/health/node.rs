@@ -11,6 +11,7 @@ use warren_broker::outbox::Stalled;
 use warren_broker::symptoms::quoted;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::outbox::OutboxKind;
+use warren_queues::stream::Crowding;
 
 use super::MAX_NAMED;
 use super::commits::CommitSigns;
@@ -49,6 +50,10 @@ pub(crate) struct Signs {
     pub commits: CommitSigns,
     /// The group ids of the queues with poison messages that it leads.
     pub poisoned: BTreeSet<u64>,
+    /// The group ids of the streams with so many names that they forget unused ones.
+    pub many_names: BTreeSet<u64>,
+    /// The group ids of the streams that have little or no room for new names. They are not in `many_names`.
+    pub names_nearly_full: BTreeSet<u64>,
     /// The first of the shovels that keep failing on it.
     pub failed_shovels: Vec<FailedShovel>,
     /// The configured nodes that the cluster lacks.
@@ -76,6 +81,7 @@ impl Signs {
         let mut stalled = broker.dead_letters().stalled(OUTBOX_STALL);
         stalled.retain(|outbox| outbox.kind == OutboxKind::Letters);
         let disks = || [broker.queues().disk()].into_iter().chain(broker.metadata().host().map(|host| host.disk()));
+        let streams = &broker.queue_hosts().streams;
         Signs {
             unreachable: peers::names(broker, &unreachable),
             unresolved: transport.unresolved_hosts(),
@@ -91,6 +97,8 @@ impl Signs {
                 .collect(),
             commits: CommitSigns::read(broker),
             poisoned: broker.poisoned_queues().list().iter().map(|group| group.0).collect(),
+            many_names: streams.with_crowding(Crowding::Many).iter().map(|group| group.0).collect(),
+            names_nearly_full: streams.with_crowding(Crowding::NearlyFull).iter().map(|group| group.0).collect(),
             failed_shovels: failed_shovels(broker),
             shortfall: Shortfall::read(process, broker),
             outlook: Outlook::read(process, broker),

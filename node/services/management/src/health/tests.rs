@@ -343,6 +343,19 @@ fn a_disk_alarm_names_the_largest_queues_that_the_user_sees() {
 }
 
 #[test]
+fn many_names_in_a_stream_fail_a_check_only_once_its_room_runs_out() {
+    let mut nodes = nodes(3, &[]);
+    nodes[0].facts.as_mut().unwrap().signs.many_names.insert(7);
+    let mut health = Health::new(nodes, vec![queue(&[100; 3])], Vec::new());
+    let found = |health: &Health| Vec::from_iter(health.findings().iter().map(|found| (found.problem, found.severity)));
+    assert_eq!(found(&health), [(Problem::ManyStreamNames, Severity::Info)]);
+
+    health.nodes[1].facts.as_mut().unwrap().signs.names_nearly_full.insert(7);
+    assert_eq!(found(&health), [(Problem::TooManyStreamNames, Severity::Warning)]);
+    assert!(health.findings_in(&|vhost| vhost != "shop").is_empty());
+}
+
+#[test]
 fn a_drill_is_reported_and_fails_no_check() {
     let health = Health { drill_lag_seconds: Some(3600.0), ..Health::new(nodes(1, &[]), Vec::new(), Vec::new()) };
     assert!(health.findings().iter().any(|found| found.problem == Problem::StandbyDrill));

@@ -11,6 +11,7 @@ mod redundancy;
 mod resources;
 mod shovels;
 mod standby;
+mod streams;
 
 use warren_metastore::records::QueueKind;
 
@@ -44,6 +45,7 @@ impl Health {
         rules.found.extend(self.abandoned_subscriptions());
         rules.outages();
         rules.poison();
+        rules.stream_names();
         rules.redundancy();
         rules.found.extend(self.weak_voters());
         rules.placement();
