@@ -1,5 +1,6 @@
 //! Routing by headers, the exchange types `x-recent-history` and `x-jms-topic`, and message interceptors.
 
+use std::fs;
 use std::time::Duration;
 
 use warren_cluster_tests::{Node, PortBlock, Program, Setup, Stop, wait_for};
@@ -38,6 +39,40 @@ fn a_history_is_shared_bounded_and_outlasts_a_rolling_restart() {
     let is_alarmed = || cluster[0].ctl_ok(&["metrics"]).contains("rabbitmq_alarms_free_disk_space_watermark 1");
     wait_for("the alarm", SOON, || is_alarmed().then_some(()));
     history(cluster.ports(), "withheld");
+}
+
+#[test]
+fn a_history_outlasts_a_stop_and_a_crash_of_the_only_node_but_not_a_reset() {
+    let mut cluster = Setup::new().start(1);
+    history(cluster.ports(), "fill");
+    cluster[0].stop(Stop::Terminate);
+    cluster.restart(0);
+    history(cluster.ports(), "kept,add");
+
+    let directory = cluster[0].database("recent-history");
+    wait_for("the save", SOON, || {
+        fs::read(directory.join("journal")).ok()?.windows(5).any(|bytes| bytes == b"added").then_some(())
+    });
+    cluster[0].stop(Stop::Kill);
+    cluster.restart(0);
+    history(cluster.ports(), "added");
+
+    for command in ["stop_app", "reset", "start_app"] {
+        cluster[0].ctl_ok(&[command]);
+    }
+    assert!(!directory.exists());
+}
+
+#[test]
+fn a_history_outlasts_a_stop_of_all_nodes_and_the_disk_of_the_node_that_recorded_it() {
+    let mut cluster = Setup::new().start(3);
+    history(cluster.ports(), "fill");
+    for index in 0..3 {
+        cluster[index].stop(Stop::Terminate);
+    }
+    cluster[0].wipe();
+    cluster.start_all();
+    history(cluster.ports(), "kept");
 }
 
 #[test]

@@ -1,12 +1,15 @@
-//! The latest messages of `x-recent-history` exchanges, in memory.
+//! The latest messages of `x-recent-history` exchanges.
 //!
-//! The node that routes a message records it, and copies it to the other nodes in the background. Copies merge in any
-//! order, since a history is the newest entries of their union. So a publish waits for nobody, and the history lasts
-//! as long as any node runs.
+//! Every node has all histories in memory. The node that routes a message records it. In the background it copies the
+//! message to the other nodes, and each node saves it to a file. Copies merge in any order, since a history is the
+//! newest entries of their union. So a publish waits for nobody, and the history lasts as long as any node's disk.
 
+mod journal;
+mod persistence;
 mod replication;
 mod store;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +17,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use warren_cluster::clock;
+use warren_cluster::feature_flags::FeatureFlags;
+use warren_cluster::membership::reset_or_join::RECENT_HISTORY_DIRECTORY;
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::{HeaderLookup, HistoryExchanges, Routed, View};
 use warren_metastore::records::{Exchange, Stored};
@@ -66,11 +71,19 @@ pub struct RecentHistory {
     store: Mutex<Store>,
     changed: watch::Sender<()>,
     replication: replication::State,
+    persistence: persistence::State,
 }
 
 impl RecentHistory {
-    /// Empty, with room for `limit` bytes.
-    pub fn new(me: NodeId, metadata: Metadata, transport: Transport, limit: usize) -> Self {
+    /// Has room for `limit` bytes, and is empty until it is [loaded](Self::load) from the node's directory `data`.
+    pub fn new(
+        me: NodeId,
+        metadata: Metadata,
+        transport: Transport,
+        flags: Arc<FeatureFlags>,
+        data: &Path,
+        limit: usize,
+    ) -> Self {
         RecentHistory {
             me,
             metadata,
@@ -78,6 +91,7 @@ impl RecentHistory {
             store: Mutex::new(Store::new(limit)),
             changed: watch::Sender::new(()),
             replication: Default::default(),
+            persistence: persistence::State::new(data.join(RECENT_HISTORY_DIRECTORY), flags),
         }
     }
 
@@ -116,11 +130,17 @@ impl RecentHistory {
         self.store.lock().usage()
     }
 
-    /// Replicates histories and frees those of deleted exchanges. Never returns, and sets no timer while there is no
-    /// history.
+    /// Replicates and saves histories, and frees those of deleted exchanges. Never returns, and sets no timer while
+    /// there is no history.
     #[warren_env::boxed]
     pub async fn maintain(self: Arc<Self>) {
-        tokio::join!(self.replicate(), self.keep_swept());
+        tokio::join!(self.replicate(), self.keep_saved(), self.keep_swept());
+    }
+
+    /// Saves the latest messages and gives them to the peers before this node stops. Waits for a bounded time.
+    #[warren_env::boxed]
+    pub async fn stop(self: Arc<Self>) {
+        tokio::join!(self.hand_over(), self.save_before_stop());
     }
 
     async fn keep_swept(&self) {
@@ -133,12 +153,19 @@ impl RecentHistory {
 
     fn sweep(&self) {
         let view = self.metadata.projections().load();
-        self.store.lock().retain(|key| {
-            // Keep the history of an exchange that is newer than this node's metadata: a peer may have sent it early.
-            view.applied().0 < key.created
-                || view.exchange(&key.vhost, &key.name).is_some_and(|now| now.record().create_revision.0 == key.created)
-        });
+        let mut store = self.store.lock();
+        let before = store.usage().bytes;
+        store.retain(|key| has_exchange(&view, key));
+        if store.usage().bytes < before {
+            self.changed.send_replace(());
+        }
     }
+}
+
+/// Also true for an exchange that is newer than this node's metadata, since a peer may have sent its history early.
+fn has_exchange(view: &View, key: &Key) -> bool {
+    view.applied().0 < key.created
+        || view.exchange(&key.vhost, &key.name).is_some_and(|now| now.record().create_revision.0 == key.created)
 }
 
 /// The stored messages that a new binding is to get.

@@ -1,7 +1,6 @@
 //! Copies histories between nodes. A node pushes the messages that it records to its peers, and pushes all its
 //! histories to a peer that comes up. Before it replays a history, it fetches the messages that peers have not pushed
 //! yet.
-//!
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +17,7 @@ use warren_proto::ids::NodeId;
 use warren_raft::transport::{CallError, PeerEvent};
 
 use super::RecentHistory;
-use super::store::{Entry, EntryId, Key};
+use super::store::{Batch, EntryId, Key};
 
 const PUSH: Method<Batch, ()> = Method::new("recent-history/push", BATCH, Codec::EMPTY);
 const FETCH: Method<Fetch, Batch> = Method::new("recent-history/fetch", Codec::PROTOBUF, BATCH);
@@ -29,14 +28,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// The most concurrent fetches. They are limited because a peer serves only so many calls at once.
 const MAX_FETCHES: usize = 16;
-
-#[derive(prost::Message)]
-struct Batch {
-    #[prost(message, required, tag = "1")]
-    key: Key,
-    #[prost(message, repeated, tag = "2")]
-    entries: Vec<Entry>,
-}
 
 #[derive(prost::Message)]
 struct Fetch {
@@ -136,8 +127,7 @@ impl RecentHistory {
     }
 
     /// Pushes the remaining entries to all running peers before this node stops. Waits for a bounded time.
-    #[warren_env::boxed]
-    pub async fn hand_over(&self) {
+    pub(super) async fn hand_over(&self) {
         let push = |peer: NodeId| async move {
             let since = self.replication.pushed.lock().get(&peer).copied();
             if !matches!(tokio::time::timeout(CALL_TIMEOUT, self.push_to(peer, since)).await, Ok(Ok(_))) {

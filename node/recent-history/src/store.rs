@@ -1,4 +1,4 @@
-//! Histories within a bound on their bytes. Keys and entries are also what nodes send each other.
+//! Histories within a bound on their bytes. Batches of entries are what nodes send each other, and what they save.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,6 +47,15 @@ pub(super) struct Entry {
     pub container: Bytes,
 }
 
+/// Entries of one history.
+#[derive(prost::Message)]
+pub(super) struct Batch {
+    #[prost(message, required, tag = "1")]
+    pub key: Key,
+    #[prost(message, repeated, tag = "2")]
+    pub entries: Vec<Entry>,
+}
+
 impl Key {
     fn bytes(&self) -> usize {
         HISTORY_OVERHEAD + self.vhost.len() + self.name.len()
@@ -73,12 +82,17 @@ pub struct Usage {
 #[derive(Default)]
 struct History {
     entries: BTreeMap<EntryId, Entry>,
+    /// The entries that the node's file lacks.
+    unsaved: BTreeSet<EntryId>,
     bytes: usize,
 }
 
 impl History {
     fn drop_oldest(&mut self) {
-        self.bytes -= self.entries.pop_first().map_or(0, |(_, entry)| entry.bytes());
+        if let Some((id, entry)) = self.entries.pop_first() {
+            self.bytes -= entry.bytes();
+            self.unsaved.remove(&id);
+        }
     }
 }
 
@@ -115,8 +129,13 @@ impl Store {
         }
 
         self.change(key, |history| {
+            let id = entry.id;
             history.bytes += entry.bytes();
-            history.bytes -= history.entries.insert(entry.id, entry).map_or(0, |same| same.bytes());
+            if let Some(same) = history.entries.insert(id, entry) {
+                history.bytes -= same.bytes();
+            } else {
+                history.unsaved.insert(id);
+            }
             if history.entries.len() as u64 > key.length {
                 history.drop_oldest();
             }
@@ -162,6 +181,32 @@ impl Store {
             }
         }
         entries
+    }
+
+    /// The histories with unsaved entries, and how many each has.
+    pub fn unsaved(&self) -> Vec<(Arc<Key>, usize)> {
+        let changed = self.histories.iter().filter(|(_, history)| !history.unsaved.is_empty());
+        changed.map(|(key, history)| (Arc::clone(key), history.unsaved.len())).collect()
+    }
+
+    /// Returns a batch of a history's oldest unsaved entries, which then count as saved.
+    pub fn take_unsaved(&mut self, key: &Key) -> Vec<Entry> {
+        let Some(history) = self.histories.get_mut(key) else { return Vec::new() };
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        while bytes <= BATCH_BYTES
+            && let Some(entry) = history.unsaved.pop_first().and_then(|id| history.entries.get(&id))
+        {
+            bytes += entry.bytes();
+            entries.push(entry.clone());
+        }
+        entries
+    }
+
+    pub fn mark_all_unsaved(&mut self) {
+        for history in self.histories.values_mut() {
+            history.unsaved = history.entries.keys().copied().collect();
+        }
     }
 
     fn entries_from(&self, key: &Key, first: EntryId) -> impl Iterator<Item = &Entry> {

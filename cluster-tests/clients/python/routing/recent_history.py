@@ -116,6 +116,14 @@ def kept(run: Scenario) -> None:
     run.equal("the history is kept", history(Queues(run), "quiet"), ["kept"])
 
 
+def add(run: Scenario) -> None:
+    Queues(run).publish("", "added", "quiet")
+
+
+def added(run: Scenario) -> None:
+    run.equal("the history has both", history(Queues(run), "quiet"), ["kept", "added"])
+
+
 def crowd(run: Scenario) -> None:
     q = Queues(run)
     exchange = declare(q, run.name_of("crowd"), 300)
@@ -131,7 +139,7 @@ def withheld(run: Scenario) -> None:
     run.equal("an alarm stops replays", history(Queues(run), "quiet"), [])
 
 
-STEPS = {step.__name__: step for step in (replays, sources, races, fill, flood, kept, crowd, withheld)}
+STEPS = {step.__name__: step for step in (replays, sources, races, fill, flood, kept, add, added, crowd, withheld)}
 
 
 def body(run: Scenario) -> None:

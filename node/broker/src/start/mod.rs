@@ -111,6 +111,7 @@ impl Broker {
         progress("starting queues");
         broker.classic.serve(leftovers.iter().copied());
         broker.supervisor.compare_queues(false).await;
+        Arc::clone(&broker.router.history).load().await;
         broker.dead_letters().start();
         background::spawn(&broker, changes, reports, leftovers);
         crate::announce::start(&broker).await;
@@ -184,7 +185,7 @@ impl Broker {
 
         self.dead_letters().drain().await;
         self.hosts.announce_drained().await;
-        self.router.history.hand_over().await;
+        Arc::clone(&self.router.history).stop().await;
 
         // The restart is announced last, because the peers hold their publishes back from then on.
         if self.maintenance.is_expected_back() {

@@ -129,8 +129,16 @@ pub(super) fn connect(boot: &Boot, hosts: &Arc<QueueHosts>) -> Arc<QueueRouter> 
     // The messages of recent-history exchanges get a 32nd of the memory watermark. Consuming frees none of that memory,
     // so it must stay far from raising the alarm.
     let history_bytes = boot.sessions.budget().intake.limit() / 4;
+    let history = RecentHistory::new(
+        hosts.me,
+        boot.metadata.clone(),
+        boot.transport.clone(),
+        Arc::clone(&boot.flags),
+        &boot.config.data,
+        history_bytes,
+    );
     let router = Arc::new(QueueRouter {
-        history: Arc::new(RecentHistory::new(hosts.me, boot.metadata.clone(), boot.transport.clone(), history_bytes)),
+        history: Arc::new(history),
         me: hosts.me,
         sessions: Arc::clone(&boot.sessions),
         queue_transport: Arc::clone(&hosts.queue_transport),

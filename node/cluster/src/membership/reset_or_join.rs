@@ -16,6 +16,8 @@ use super::identity_file::{Cluster, IdentityError, NodeIdentity, database_paths}
 use crate::feature_flags::file::FlagFile;
 use crate::legacy_store;
 
+/// Where a node saves the messages of `x-recent-history` exchanges, within its data directory.
+pub const RECENT_HISTORY_DIRECTORY: &str = "recent-history";
 const PENDING_FILE: &str = "next-life.json";
 const ENDED_FILE: &str = "ended-cluster.json";
 
@@ -106,6 +108,7 @@ pub fn begin(data: &Path, queues_data: &Path, streams_data: &Path) -> Result<(),
     let [metadata, queues] = database_paths(data, queues_data);
     for old in [metadata, queues, data.join("classic"), streams_data.join("streams"), queues_data.join("quarantine")]
         .into_iter()
+        .chain([data.join(RECENT_HISTORY_DIRECTORY)])
         .chain(legacy_store::directories(data))
     {
         match fs::remove_dir_all(&old) {
