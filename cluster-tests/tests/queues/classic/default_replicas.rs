@@ -101,6 +101,41 @@ fn the_third_node_converts_the_queues_whose_owner_chose_nothing_else() {
     client.expect("jobs", 0..100);
 }
 
+/// The queues that the finding with this problem names.
+fn named(node: &Node, problem: &str) -> Vec<String> {
+    let status: Value = node.ctl_ok(&["cluster_status", "--formatter", "json"]).parse().unwrap();
+    let findings = status["findings"].as_array().unwrap().iter().filter(|finding| finding["problem"] == problem);
+    let queues = findings.flat_map(|finding| finding["queues"].as_array().unwrap());
+    queues.map(|queue| queue["name"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn health_names_the_queues_of_two_nodes_whose_one_copy_nobody_chose() {
+    let mut cluster = Setup::new().lay_out_with_one_to_come(1);
+    // The queues that are declared through this node have chosen one copy.
+    cluster[1].configure(|text| text + "classic_queue.default_replicas = 1\n");
+    cluster.start_first(1);
+    let client = Client::of(&cluster[0]);
+    for queue in ["jobs", "mirrored", "single"] {
+        client.declare(queue, &[]);
+    }
+    let transient = client.channel.queue_declare("transient".into(), Default::default(), FieldTable::default());
+    client.runtime.block_on(transient).unwrap();
+    assert!(named(&cluster[0], "single_copy").is_empty());
+
+    cluster.restart(1);
+    Client::of(&cluster[1]).declare("chosen", &[]);
+    assert_eq!(named(&cluster[1], "single_copy"), ["jobs", "mirrored", "single"]);
+    let check = cluster[0].ctl(&["check_health"]);
+    assert!(!check.status.success() && String::from_utf8_lossy(&check.stderr).contains("third node"), "{check:?}");
+
+    cluster[0].ctl_ok(&["set_policy", "ha", "^mirrored$", r#"{"ha-mode": "all"}"#]);
+    cluster[0].ctl_ok(&["set_policy", "single", "^single$", ONE_COPY]);
+    assert_eq!(named(&cluster[0], "single_copy"), ["jobs"]);
+    cluster[0].ctl_ok(&["delete_queue", "jobs"]);
+    wait_for("a cluster without warnings", SOON, || cluster[0].ctl(&["check_health"]).status.success().then_some(()));
+}
+
 /// Nothing records why a queue has its two replicas, so it keeps them as if its cluster had shrunk from three nodes.
 #[test]
 #[should_panic(expected = "the queue still needs both nodes")]

@@ -95,13 +95,18 @@ impl Placer {
             && (self.mirrors_by_policy(queue).is_none() || check_enabled(&self.flags, &self.metadata).is_err())
     }
 
+    /// Whether the default asks for replicas of a queue, and its owner has not chosen one copy.
+    pub fn is_meant_to_have_replicas(&self, queue: &Queue) -> bool {
+        takes_default_replicas(queue)
+            && queue.default_replicas().unwrap_or(self.config.classic_replicas) > 1
+            && self.mirrors_by_policy(queue) != Some(Mirrors::Exactly(1))
+    }
+
     /// Whether a durable queue has one copy, although the cluster has the nodes for more and nobody chose that.
     pub fn lacks_default_replicas(&self, queue: &Queue) -> bool {
-        takes_default_replicas(queue)
-            && !queue.location().is_group()
-            && queue.default_replicas().unwrap_or(self.config.classic_replicas) > 1
+        !queue.location().is_group()
             && self.has_nodes_for_replicas()
-            && self.mirrors_by_policy(queue) != Some(Mirrors::Exactly(1))
+            && self.is_meant_to_have_replicas(queue)
             && !self.metadata.is_standby_vhost(&queue.vhost)
     }
 }

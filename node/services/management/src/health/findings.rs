@@ -67,6 +67,8 @@ pub enum Problem {
     ReplicaBehind,
     /// Groups are one failure from stopping.
     AtRisk,
+    /// Durable classic queues have one copy, because the cluster has two nodes.
+    SingleCopy,
     /// Queues cannot pass on their dead letters or held messages.
     OutboxStalled,
     /// A target does not take the results of atomic commits.
@@ -137,7 +139,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 50] = [
+    pub const ALL: [Problem; 51] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -155,6 +157,7 @@ impl Problem {
         Problem::NoRoomToCatchUp,
         Problem::ReplicaBehind,
         Problem::AtRisk,
+        Problem::SingleCopy,
         Problem::OutboxStalled,
         Problem::ResultsStalled,
         Problem::CommitsRefused,
@@ -210,6 +213,7 @@ impl Problem {
             Problem::NoRoomToCatchUp => "no_room_to_catch_up",
             Problem::ReplicaBehind => "replica_behind",
             Problem::AtRisk => "at_risk",
+            Problem::SingleCopy => "single_copy",
             Problem::OutboxStalled => "outbox_stalled",
             Problem::ResultsStalled => "results_stalled",
             Problem::CommitsRefused => "commits_refused",

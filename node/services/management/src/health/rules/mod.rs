@@ -49,7 +49,7 @@ impl Health {
         rules.redundancy();
         rules.found.extend(self.weak_voters());
         rules.placement();
-        rules.found.extend(self.single_copy_finding(is_visible));
+        rules.found.extend(self.single_copy_findings(is_visible));
         rules.quotas();
         rules.standby();
         rules.uris();
