@@ -59,6 +59,8 @@ const SHOVEL_QUEUES: &str = "shovel_queues";
 const UPSTREAM_QUEUES: &str = "upstream_queues";
 const STANDBY: &str = "standby";
 const STANDBY_DRILL: &str = "standby_drill";
+const STANDBY_FOLLOWS_ALL: &str = "standby_follows_all";
+const STANDBY_FOLLOWS: &str = "standby_follows";
 const STANDBY_HEARTBEATS: &str = "standby_heartbeats";
 const STANDBY_ORIGIN: &str = "standby_origin";
 const MQTT_TAKEOVERS: &str = "mqtt_takeovers";
@@ -258,6 +260,14 @@ pub(crate) fn relocation() -> Path {
 
 pub(crate) fn standby_origin() -> Path {
     path([word(ROOT), word(STANDBY_ORIGIN)])
+}
+
+pub(crate) fn all_followed() -> Path {
+    path([word(ROOT), word(STANDBY_FOLLOWS_ALL)])
+}
+
+pub(crate) fn followed_vhost(name: &str) -> Path {
+    path([word(ROOT), word(STANDBY_FOLLOWS), Component::name(name)])
 }
 
 pub(crate) fn standby_heartbeat(cluster: u64) -> Path {

@@ -11,7 +11,7 @@ use super::{
     LatestJob, MqttSession, MqttWill, Node, NodeMaintenance, OperatorPolicy, Parameter, Permission, Place, Policy,
     Queue, QueueMark, Record, Relocation, RestoreProgress, ShovelPosition, Standby, StandbyDrill, StandbyHeartbeat,
     StandbyOrigin, TopicPermission, UpstreamQueue, User, Vhost, binding, described, mqtt_assignment, mqtt_retained,
-    mqtt_session, mqtt_takeover, standby,
+    mqtt_session, mqtt_takeover, standby, standby_followed,
 };
 use crate::export;
 use crate::tree::{COUNTER_KIND, FieldValue, Path, Payload, counter_value};
@@ -91,6 +91,11 @@ const KINDS: &[Kind] = &[
         fields: |entry| Some(json!({"epoch": id(mqtt_takeover::decode(entry.payload)?)})),
     },
     Kind { number: standby::CLAIM_KIND, name: "standby claim", fields: |entry| Some(json!({"name": entry.step(0)?})) },
+    Kind {
+        number: standby_followed::KIND,
+        name: "followed mark",
+        fields: |entry| Some(json!({"name": entry.step(0)?})),
+    },
 ];
 
 fn kind_of(payload: &Payload) -> Option<&'static Kind> {

@@ -12,7 +12,7 @@ use super::state::NodeState;
 use super::{OPERATOR, invalid, operation_timeout};
 
 const COVERED: &str =
-    "That holds for streams, quorum queues and mirrored queues. The messages of other classic queues are not covered.";
+    "That holds for streams, quorum queues and durable classic queues, except for those that a warning names.";
 const COVER_QUEUES: &str = r#"  To copy their messages, give them a mirroring policy on the primary, or convert them to quorum queues:
     warren ctl set_policy -p VHOST mirrored PATTERN '{"ha-mode":"all"}' --apply-to classic_queues"#;
 

@@ -13,12 +13,14 @@ module.exports = {
     await standby.page.goto(`${options.url}#/standby`);
     await standby.logIn('guest');
     await standby.seesStat('State', 'following');
-    // The cases before this one declared this queue last.
-    await standby.sees('picked', standby.card('Not covered'));
+    const definition = { 'ha-mode': 'exactly', 'ha-params': 1 };
+    await ui.api('PUT', ['policies', '/', 'one-copy'], { pattern: '^one-copy$', definition, priority: 100 });
+    await ui.api('PUT', ['queues', '/', 'one-copy'], { durable: true });
+    await standby.sees('one-copy', standby.card('Not covered'));
 
     await standby.click('Promote');
     await standby.sees(/Nothing is missing up to/, standby.dialog);
-    await standby.sees(/\d+ classic queues without mirrors are not copied/, standby.dialog);
+    await standby.sees(/\d+ classic queues? without mirrors are not copied/, standby.dialog);
     await standby.dialog.getByLabel('Planned: stop').uncheck();
     await standby.submit('Promoted.');
     await standby.click('Close', standby.dialog);

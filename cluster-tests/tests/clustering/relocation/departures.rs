@@ -53,7 +53,8 @@ fn a_node_with_both_alarms_leaves_unless_its_disk_has_no_room_for_a_copy() {
 on_both_hosts!(a_standbys_classic_queues_outlast_a_forgotten_and_a_decommissioned_node);
 
 fn a_standbys_classic_queues_outlast_a_forgotten_and_a_decommissioned_node(host: Host) {
-    let primary = Setup::new().named("primary").http().start(1);
+    // Of a queue that has chosen one copy, a standby has only the definition, on one of its nodes.
+    let primary = Setup::new().named("primary").host(Host::Local).http().start(1);
     let queues = fill(&primary[0], &numbered("classic", 20), 0);
     let mut cluster = Setup::new().host(host).http().start(3);
     let standby = |node: &Node, arguments: &[&str]| {

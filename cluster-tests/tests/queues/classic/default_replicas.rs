@@ -224,14 +224,97 @@ fn a_decommission_moves_the_replicas_and_takes_none_away_unasked() {
     Client::of(&cluster[1]).expect("jobs", 0..100);
 }
 
+fn standby(node: &Node, arguments: &[&str]) -> String {
+    let output = node.command().args(["standby", "-n", node.name()]).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn url(cluster: &Cluster) -> String {
+    format!("http://guest:guest@127.0.0.1:{}", cluster.http_port(0))
+}
+
+fn await_following(node: &Node) {
+    wait_for("the first copy", SOON, || standby(node, &["status"]).contains("State: following").then_some(()));
+}
+
+fn await_copy(node: &Node, queue: &str, messages: u64) {
+    wait_for(&format!("{messages} messages in the copy of {queue}"), SOON, || {
+        let rows = node.ctl_rows(&["list_queues", "name", "messages"])?;
+        rows.iter().any(|row| row["name"] == queue && row["messages"] == messages).then_some(())
+    });
+}
+
+#[test]
+fn the_first_copy_of_a_single_node_has_the_messages_of_its_queues() {
+    let [mut east, west] = ["east", "west"].map(|name| Setup::new().named(name).http().start(1));
+    east[0].ctl_ok(&["set_policy", "single", "^chosen$", ONE_COPY]);
+    let client = Client::of(&east[0]);
+    for queue in ["jobs", "chosen"] {
+        client.declare(queue, &[]);
+        client.publish(("", queue), 0..100, 100, PERSISTENT);
+    }
+    drop(client);
+
+    standby(&west[0], &["follow", &url(&east)]);
+    await_following(&west[0]);
+    east[0].stop(Stop::Kill);
+    let status = standby(&west[0], &["status"]);
+    assert!(status.contains("queue 'chosen'") && !status.contains("queue 'jobs'"), "{status}");
+
+    standby(&west[0], &["promote"]);
+    let client = Client::of(&west[0]);
+    client.expect("jobs", 0..100);
+    assert_eq!(client.ready("chosen"), 0);
+}
+
+#[test]
+fn two_nodes_give_a_standby_their_later_queues_too_and_each_queue_still_needs_one_node() {
+    let mut east = Setup::new().named("east").http().lay_out_with_one_to_come(2);
+    east.start_first(2);
+    let west = Setup::new().named("west").http().start(1);
+    east[0].ctl_ok(&["set_policy", "single", "^chosen$", ONE_COPY]);
+    let client = Client::of(&east[0]);
+    client.declare("jobs", &[]);
+    standby(&west[0], &["follow", &url(&east), "--vhost", "/"]);
+    await_following(&west[0]);
+
+    client.declare("later", &[]);
+    client.declare("chosen", &[]);
+    assert_eq!(["jobs", "later", "chosen"].map(|queue| replicas(&east[0], queue)), [Some(1), Some(1), Some(0)]);
+    east[1].stop(Stop::Kill);
+    client.publish(("", "later"), 0..100, 100, PERSISTENT);
+    east.restart(1);
+    await_copy(&west[0], "later", 100);
+    assert!(named(&west[0], "not_copied").is_empty());
+
+    east.restart(2);
+    await_replicas(&east[0], "later", 3);
+    client.publish(("", "later"), 100..200, 100, PERSISTENT);
+    await_copy(&west[0], "later", 200);
+    standby(&west[0], &["promote"]);
+    Client::of(&west[0]).expect("later", 0..200);
+}
+
+#[test]
+fn a_standby_names_the_queues_that_it_lacks_until_its_primary_has_the_flag() {
+    let east = Setup::new().named("east").http().line("feature_flags.forced_on_init = -warren_0.11.0").start(1);
+    let west = Setup::new().named("west").http().start(1);
+    let client = Client::of(&east[0]);
+    client.declare("jobs", &[]);
+    client.publish(("", "jobs"), 0..100, 100, PERSISTENT);
+    standby(&west[0], &["follow", &url(&east)]);
+    wait_for("the warning", SOON, || (named(&west[0], "not_copied") == ["jobs"]).then_some(()));
+    assert_eq!(replicas(&east[0], "jobs"), Some(0));
+
+    east[0].ctl_ok(&["enable_feature_flag", "warren_0.11.0"]);
+    await_copy(&west[0], "jobs", 100);
+    assert!(named(&west[0], "not_copied").is_empty());
+}
+
 #[test]
 fn a_standby_of_one_node_takes_the_queue_over_and_can_give_it_back() {
     let [east, west] = [("east", 3), ("west", 1)].map(|(name, count)| Setup::new().named(name).http().start(count));
-    let standby = |node: &Node, arguments: &[&str]| {
-        let output = node.command().args(["standby", "-n", node.name()]).args(arguments).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    };
-    let url = |cluster: &Cluster| format!("http://guest:guest@127.0.0.1:{}", cluster.http_port(0));
     let promote = |cluster: &Cluster| {
         wait_for("a planned promotion", SOON, || {
             let mut command = cluster[0].command();
@@ -248,9 +331,14 @@ fn a_standby_of_one_node_takes_the_queue_over_and_can_give_it_back() {
 
     promote(&west);
     assert_eq!(replicas(&west[0], "jobs"), Some(1), "the queue stays in its log");
-    Client::of(&west[0]).publish(("", "jobs"), 50..100, 100, PERSISTENT);
+    let client = Client::of(&west[0]);
+    client.publish(("", "jobs"), 50..100, 100, PERSISTENT);
+    client.declare("later", &[]);
+    client.publish(("", "later"), 0..10, 100, PERSISTENT);
+    drop(client);
 
     promote(&east);
     await_replicas(&east[0], "jobs", 3);
     Client::of(&east[0]).expect("jobs", 0..100);
+    Client::of(&east[0]).expect("later", 0..10);
 }

@@ -2,7 +2,8 @@
 //!
 //! No operator has planned for them, so they must not set off an alarm. One begins only while three nodes are in
 //! service, and all nodes in service have room for a copy beside those that are under way anywhere in the cluster. A
-//! queue that does not fit keeps its one copy, and each scan considers it again.
+//! queue that does not fit keeps its one copy, and each scan considers it again. In a smaller cluster a queue is
+//! converted only for a standby and stays on its node, so no other node needs room.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -164,9 +165,11 @@ impl Mirroring {
             nodes.iter().filter(|node| node.state == State::Serving).map(|node| node.id).collect();
         let peers: Vec<NodeId> = serving.iter().copied().filter(|node| *node != self.me).collect();
 
-        // With two nodes the queue would get two replicas, and then need both.
+        // With two of three nodes in service the queue would get two replicas, and then need both.
         survey.room = None;
-        if serving.len() >= REDUNDANT {
+        if !self.placer.has_nodes_for_replicas() {
+            survey.room = Some(unclaimed(&[self.report(Some(group)).await]));
+        } else if serving.len() >= REDUNDANT {
             let mut reports = ROOM.ask_all(self.replicas.transport(), &peers, &(), ROOM_TIMEOUT).await;
             if reports.len() == peers.len() {
                 reports.push(self.report(Some(group)).await);

@@ -2,9 +2,12 @@
 //!
 //! The first of these decides: a conversion to a quorum queue, an `ha-mode` policy, and the default that is stored with
 //! the queue. A queue that none of them replicates still gets a group of its own while it moves to another node.
+//!
+//! A standby copies only groups. So where a cluster is too small for the default's replicas, a queue that a standby
+//! follows gets a group with one member.
 
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
-use warren_metastore::records::{MoveStage, MqttSession, Queue, QueueKind, StandbyOrigin};
+use warren_metastore::records::{Followed, MoveStage, MqttSession, Queue, QueueKind, StandbyOrigin};
 use warren_policy::Mirrors;
 
 use super::{Placer, REDUNDANT};
@@ -64,13 +67,16 @@ impl Placer {
         let replicas = queue.default_replicas().filter(|replicas| *replicas > 1)?;
         // A queue keeps its replicas when the cluster shrinks to two nodes. The third may only be about to be replaced,
         // and the queue would have a single copy meanwhile.
-        let is_replicated = queue.members.len() > 1
-            || (self.has_nodes_for_replicas() && self.flag_missing_for_replicas().is_none())
-            || self.is_promoted_copy(queue);
-        is_replicated.then_some(Mirrors::Exactly(replicas))
+        if queue.members.len() > 1 || (self.has_nodes_for_replicas() && self.flag_missing_for_replicas().is_none()) {
+            return Some(Mirrors::Exactly(replicas));
+        }
+
+        // A second member would make the queue stop with either of two nodes.
+        let is_followed = Followed::Vhost(&queue.vhost).is_marked(&self.metadata.tree());
+        (is_followed || self.is_promoted_copy(queue)).then_some(Mirrors::Exactly(1))
     }
 
-    fn has_nodes_for_replicas(&self) -> bool {
+    pub(crate) fn has_nodes_for_replicas(&self) -> bool {
         // Count the nodes cheaply first, since each scan of a single node asks this for every queue.
         let count = self.metadata.projections().peek().nodes().count();
         count >= REDUNDANT && self.nodes_without(&self.leaving_nodes()).len() >= REDUNDANT

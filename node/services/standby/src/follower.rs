@@ -42,6 +42,9 @@ const CLOCK_TOLERANCE_MS: i64 = 1000;
 const MAX_PASSES: usize = 4;
 /// Interval between warnings while a deleted queue holds the complete time back.
 const DRAIN_WARNING_INTERVAL_MS: u64 = 60_000;
+/// How long the first copy stays incomplete while the primary converts queues for it. One queue that cannot be converted
+/// must not keep the others from being promoted. Health names it afterwards.
+const CONVERSION_WAIT_MS: u64 = 600_000;
 
 struct Follower<'a> {
     broker: &'a Broker,
@@ -151,6 +154,7 @@ impl Follower<'_> {
             earlier: self.image.earlier_revisions(),
             vhosts_digest: self.vhosts_digest,
             deleted: awaited.clone(),
+            awaits_conversions: self.complete_ms == 0 && clock::now_ms() < self.began.epoch + CONVERSION_WAIT_MS,
         };
         let requested_ms = clock::now_ms();
         let (reading, progress) = futures_util::future::join(
@@ -186,7 +190,7 @@ impl Follower<'_> {
         let revision = self.broker.metadata().projections().load().applied();
         self.complete_revision.get_or_insert(revision);
 
-        if self.checkpoint.is_none() && !reading.is_draining {
+        if self.checkpoint.is_none() && !reading.is_draining && !reading.is_converting {
             let groups = state::groups(self.broker).into_iter().filter(|group| !obsolete.contains(group));
             let due_ms = groups.map(|group| (group, received_ms)).collect();
             self.checkpoint = Some(Checkpoint { requested_ms, due_ms, revision, deferred });

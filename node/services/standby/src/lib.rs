@@ -13,6 +13,7 @@
 
 mod audit;
 mod checkpoint;
+mod coverage;
 mod error;
 mod follow;
 mod follower;

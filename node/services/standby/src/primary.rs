@@ -10,7 +10,7 @@ use warren_metastore::records::{Claim, Standby, StandbyDrill, StandbyOrigin, Sta
 
 use crate::error::{Error, Result};
 use crate::protocol::{Call, Description, Reply, Request, VERSION};
-use crate::{audit, heartbeat, metadata, origin, state, yielding};
+use crate::{audit, coverage, heartbeat, metadata, origin, state, yielding};
 
 /// Replies to what a [`Link`](crate::Link) has carried. The caller has checked that it comes from an administrator.
 #[warren_env::boxed]
@@ -65,7 +65,10 @@ async fn dispatch(broker: &Arc<Broker>, call: Call, caller: u64) -> Result<Bytes
     match call {
         Call::Describe(()) => Ok(describe(broker, own, caller)?.encode_to_vec().into()),
         _ if own.role() == StandbyRole::Following => Err(Error::Chained),
-        Call::ReadMetadata(request) => metadata::export(broker, request, caller).await,
+        Call::ReadMetadata(request) => {
+            coverage::mark(broker, &request.scope).await?;
+            metadata::export(broker, request, caller).await
+        }
         Call::ReadQueues(request) => {
             let updates = broker.queue_hosts().serve_standby(request).await?;
             // Write the heartbeat after reading the queues, so that a disk snapshot with this heartbeat also has these

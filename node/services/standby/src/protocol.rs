@@ -77,6 +77,9 @@ pub struct ReadMetadata {
     /// The last [`Reading::vhosts_digest`] that it has had.
     #[prost(fixed64, optional, tag = "5")]
     pub vhosts_digest: Option<u64>,
+    /// It wants [`Reading::is_converting`], which costs the primary a look at every queue.
+    #[prost(bool, tag = "6")]
+    pub awaits_conversions: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -172,4 +175,7 @@ pub struct Reading {
     /// Letters may be in a queue that these records no longer have.
     #[prost(bool, tag = "15")]
     pub is_draining: bool,
+    /// Durable queues in these records cannot be copied yet, but are [about to be](crate::coverage).
+    #[prost(bool, tag = "16")]
+    pub is_converting: bool,
 }

@@ -95,6 +95,8 @@ pub enum Problem {
     AbandonedSubscriptions,
     /// A warm standby does not keep up with its primary, or its promotion is stuck.
     StandbyBehind,
+    /// A warm standby lacks the messages of durable queues, although nobody chose that.
+    NotCopied,
     /// The last scheduled backup failed, or may lack messages.
     BackupFailed,
     /// Two intervals have passed without a clean backup.
@@ -139,7 +141,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 51] = [
+    pub const ALL: [Problem; 52] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -171,6 +173,7 @@ impl Problem {
         Problem::AbsentSessions,
         Problem::AbandonedSubscriptions,
         Problem::StandbyBehind,
+        Problem::NotCopied,
         Problem::BackupFailed,
         Problem::BackupOverdue,
         Problem::SlowWrites,
@@ -227,6 +230,7 @@ impl Problem {
             Problem::AbsentSessions => "absent_sessions",
             Problem::AbandonedSubscriptions => "abandoned_subscriptions",
             Problem::StandbyBehind => "standby_behind",
+            Problem::NotCopied => "not_copied",
             Problem::BackupFailed => "backup_failed",
             Problem::BackupOverdue => "backup_overdue",
             Problem::SlowWrites => "slow_writes",

@@ -5,8 +5,9 @@ use warren_metastore::records::Queue;
 
 use super::rules::quoted;
 use super::{Finding, GroupName, Health, MAX_NAMED, Problem};
+use crate::standby::{Lag, State};
 
-/// The queues with one copy, by the cause. A single node promises no second copy, so it has none of these.
+/// The queues with one copy, by the cause. A single node without a standby promises no second copy.
 #[derive(Debug, Default)]
 pub(super) struct SingleCopies {
     /// The queues that wait for their default replicas.
@@ -15,6 +16,8 @@ pub(super) struct SingleCopies {
     missing_flag: Option<&'static str>,
     /// The queues that get no second replica, because they would then stop with either of the cluster's two nodes.
     on_two_nodes: Vec<GroupName>,
+    /// The queues of which this standby has only the definition.
+    not_copied: Vec<GroupName>,
 }
 
 impl SingleCopies {
@@ -33,6 +36,14 @@ impl SingleCopies {
                     && placer.is_meant_to_have_replicas(queue)
                     && placer.follows_default(queue)
                     && !metadata.is_standby_vhost(&queue.vhost)
+            });
+        }
+        // During the first copy, the primary is still converting its queues.
+        if Lag::read(broker).is_some_and(|lag| lag.state == State::Following) {
+            found.not_copied = queues(broker, |queue| {
+                !queue.location().is_group()
+                    && metadata.is_standby_vhost(&queue.vhost)
+                    && placer.is_meant_to_have_replicas(queue)
             });
         }
         found
@@ -61,6 +72,7 @@ impl Health {
         let findings = [
             finding(Problem::WeakPlacement, &copies.waiting, is_visible, |vhost| waiting(vhost, copies.missing_flag)),
             finding(Problem::SingleCopy, &copies.on_two_nodes, is_visible, on_two_nodes),
+            finding(Problem::NotCopied, &copies.not_copied, is_visible, not_copied),
         ];
         findings.into_iter().flatten().collect()
     }
@@ -114,5 +126,15 @@ fn on_two_nodes(vhost: &str) -> Explanation {
         remedy: "Add a third node, and they get three replicas. With the policy {\"ha-mode\":\"all\"} they get two, and \
                  stop with either node. If one copy is enough, say so in their policy:",
         command: format!(r#"warren ctl set_policy -p {vhost} single PATTERN '{{"ha-mode":"exactly","ha-params":1}}'"#),
+    }
+}
+
+fn not_copied(vhost: &str) -> Explanation {
+    Explanation {
+        reason: "This standby does not get the messages of these durable classic queues, because the primary has not \
+                 converted them. They would be empty after a failover.",
+        remedy: "The primary needs the feature flag warren_0.11.0, and the memory and twice a queue's size in disk space \
+                 to spare. Watch the queues there with:",
+        command: format!("warren ctl list_queues -p {vhost} name mirrored conversion"),
     }
 }

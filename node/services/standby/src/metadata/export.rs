@@ -20,6 +20,7 @@ use warren_metastore::records::{
 use warren_metastore::tree::{Component, Node, Payload, Tree};
 
 use super::translate::decrypted;
+use crate::coverage;
 use crate::error::{Error, Result};
 use crate::origin::{self, CLUSTER_PARAMETERS};
 use crate::protocol::{ReadMetadata, Reading, Scope};
@@ -88,6 +89,7 @@ pub async fn export(broker: &Broker, request: ReadMetadata, caller: u64) -> Resu
 
     let followed = if request.scope.all { &all_vhosts } else { &request.scope.vhosts };
     reading.is_draining = broker.queue_hosts().find_drains(&view, followed).await.replicated.may_have_letters();
+    reading.is_converting = request.awaits_conversions && coverage::is_converting(broker, &view, followed);
     reading.outflows = broker.queue_hosts().outflows(&view, &request.deleted).await;
 
     // Nothing has changed if the base is the current revision. Compare the base that this process kept, not the
