@@ -35,6 +35,7 @@ const NEAR: usize = 1;
 const FAR: usize = 2;
 const QUEUE: &str = "source";
 const TARGET: &str = "target";
+const SUBSCRIBER: &str = "subscriber";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Control {
@@ -62,6 +63,8 @@ pub enum Control {
     DeadLetterResend,
     /// A QoS 2 message is redelivered to a session whose client never reads the first copy
     UnreadQos2,
+    /// All nodes lose power before a session's queue has synced a QoS 2 message, and its publisher resends it late
+    UnsyncedQos2,
     /// The workload of that name, without faults
     Delays,
     /// The workload of that name, without faults
@@ -114,6 +117,7 @@ impl Control {
             Control::DeadLetterResend => story.dead_letter_resend().await,
             Control::Move => story.move_job().await,
             Control::UnreadQos2 => story.unread_qos_2().await,
+            Control::UnsyncedQos2 => story.unsynced_qos_2().await,
             Control::Delays => let_run(gates::start_delays(&world, TARGET, Place::any(&world))).await,
             Control::Deduplication => let_run(gates::start_deduplication(&world, TARGET, Place::Queue)).await,
             Control::DeduplicatingExchange => {
@@ -366,12 +370,7 @@ impl Story {
     }
 
     async fn unread_qos_2(&self) -> Attempt {
-        const CLIENT: &str = "subscriber";
-        let mut first = mqtt::Connection::open(HOME, CLIENT, true, None).await?;
-        first.subscribe(QUEUE, Qos::Two).await?;
-        first.disconnect().await?;
-        let unread = mqtt::Connection::open(FAR, CLIENT, true, None).await?;
-
+        let unread = subscribe_without_reading().await?;
         let mut publisher = mqtt::Connection::open(NEAR, "publisher", false, None).await?;
         let (id, body) = self.ledger.send(0, 0);
         publisher.publish(&Publish { qos: Qos::Two, topic: QUEUE, packet_id: 1, payload: &body, ..Publish::default() });
@@ -385,15 +384,44 @@ impl Story {
         self.inject(Fault::Kill, HOME, 500).await;
         sleep(Duration::from_secs(15)).await;
         drop(unread);
-
-        let session = mqtt::Session {
-            world: Rc::clone(&self.world),
-            ledger: Rc::clone(&self.ledger),
-            client_id: CLIENT.to_owned(),
-            qos: Qos::Two,
-        };
-        session.spawn_subscriber().await;
+        self.resume_subscriber().await;
         Ok(())
+    }
+
+    async fn unsynced_qos_2(&self) -> Attempt {
+        let unread = subscribe_without_reading().await?;
+        let publish = Publish { qos: Qos::Two, topic: QUEUE, packet_id: 1, ..Publish::default() };
+        let mut publisher = mqtt::Connection::open(NEAR, "publisher", true, None).await?;
+        let (late, late_body) = self.ledger.send(0, 0);
+
+        self.inject(Fault::StalledDisk, HOME, 4_000).await;
+        publisher.publish(&Publish { payload: &late_body, ..publish });
+        if publisher.next(Duration::from_secs(3)).await?.is_some() {
+            return Err("the publish was answered although the disk stalls".into());
+        }
+        self.inject(Fault::Blackout, HOME, 2_000).await;
+        drop((unread, publisher));
+        sleep(Duration::from_secs(15)).await;
+
+        // A new message tells the session that its queue has no redeliveries left.
+        self.resume_subscriber().await;
+        let mut other = mqtt::Connection::open(NEAR, "other", false, None).await?;
+        let (new, body) = self.ledger.send(1, 0);
+        other.publish(&Publish { payload: &body, ..publish });
+        other.reply(kind::PUBREC).await?;
+        self.ledger.resolve(new, PublishResult::Confirmed);
+        sleep(Duration::from_secs(15)).await;
+
+        let mut publisher = mqtt::Connection::open(NEAR, "publisher", true, None).await?;
+        publisher.publish(&Publish { payload: &late_body, dup: true, ..publish });
+        publisher.reply(kind::PUBREC).await?;
+        self.ledger.resolve(late, PublishResult::Confirmed);
+        Ok(())
+    }
+
+    async fn resume_subscriber(&self) {
+        let (world, ledger) = (Rc::clone(&self.world), Rc::clone(&self.ledger));
+        mqtt::Session { world, ledger, client_id: SUBSCRIBER.to_owned(), qos: Qos::Two }.spawn_subscriber().await;
     }
 
     /// Strikes the node of the bystanders' neighbours with each fault for so many ms, beginning one each second.
@@ -457,4 +485,12 @@ impl Story {
         }
         Ok(())
     }
+}
+
+/// A connection on another node than its session's queue.
+async fn subscribe_without_reading() -> Attempt<mqtt::Connection> {
+    let mut first = mqtt::Connection::open(HOME, SUBSCRIBER, true, None).await?;
+    first.subscribe(QUEUE, Qos::Two).await?;
+    first.disconnect().await?;
+    mqtt::Connection::open(FAR, SUBSCRIBER, true, None).await
 }

@@ -63,6 +63,11 @@ fn known_fault_a_queue_needs_its_first_new_replica() {
 }
 
 #[test]
+fn a_qos_2_message_that_a_power_cut_took_from_its_queue_arrives_when_it_is_resent() {
+    passes("run 1 --control unsynced-qos2");
+}
+
+#[test]
 fn known_fault_dead_letters_fill_the_disk() {
     fails_as_expected("dead-letters-on-small-disks", "exited with status 74");
 }
