@@ -18,6 +18,7 @@ pub mod capabilities;
 pub mod dead_letter;
 pub mod direct_reply;
 pub mod evictions;
+pub mod move_hold;
 pub mod mqtt;
 pub mod outbox;
 pub mod queue;

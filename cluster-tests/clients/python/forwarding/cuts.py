@@ -1,8 +1,9 @@
-"""A backup has each message that a shovel moves meanwhile, or warns."""
+"""A backup has each message that a shovel or an atomic commit moves meanwhile, or warns."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Event
 
 import pytest
 from harness.wait import until
@@ -50,6 +51,41 @@ def test_messages_that_circle_through_shovels_are_saved(home: Site, tmp_path: Pa
     until(lambda: home.channel.queue_declare("z", passive=True).method.consumer_count == 0)
     home.await_depth("z", COUNT)
     assert sorted(int(line["payload"]) for line in home.export("z")) == list(range(COUNT))
+
+
+@alone
+def test_jobs_that_circle_through_atomic_commits_are_saved(home: Site, tmp_path: Path) -> None:
+    home.queue(*(f"m{number}" for number in range(30)))
+    home.queue("z", x_queue_type="quorum", x_atomic_commit=True)
+    home.fill("a", COUNT, x_queue_type="quorum", x_atomic_commit=True)
+    committed = {"a": 0, "z": 0}
+    stop = Event()
+
+    def work(source: str, target: str) -> None:
+        channel = home.connect()
+        channel.basic_qos(prefetch_count=5)
+        channel.tx_select()
+        for method, properties, body in channel.consume(source, inactivity_timeout=0.1):
+            if stop.is_set():
+                break
+            if method:
+                channel.basic_publish("", target, body, properties)
+                channel.basic_ack(method.delivery_tag)
+                channel.tx_commit()
+                committed[source] += 1
+        channel.connection.close()
+
+    with ThreadPoolExecutor() as pool:
+        workers = [pool.submit(work, *queues) for queues in ["az", "za"]]
+        try:
+            for name in "123":
+                before = committed["z"]
+                until(lambda before=before: committed["z"] > before + COUNT)
+                assert back_up(home, tmp_path / name) == set(range(COUNT))
+        finally:
+            stop.set()
+        for worker in workers:
+            worker.result()
 
 
 @alone

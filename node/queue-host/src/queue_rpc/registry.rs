@@ -17,6 +17,7 @@ use super::inbox;
 use super::pacing::Pacing;
 use crate::dead_letter::QueueDrops;
 use crate::direct_reply::flow::ReplyFlow;
+use crate::move_hold::MoveHold;
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};
 use crate::session::confirms::Cause;
 
@@ -36,6 +37,7 @@ pub struct Sessions {
     pub(crate) pacing: Arc<Pacing>,
     pub(crate) windows: TenantWindows,
     pub(crate) reply_flow: ReplyFlow,
+    move_hold: Arc<MoveHold>,
     spools: OnceLock<Arc<SpoolDirectory>>,
     next_session: AtomicU64,
     next_call: AtomicU64,
@@ -60,6 +62,7 @@ impl Sessions {
             pacing: Arc::new(Pacing::new(me)),
             windows: TenantWindows::default(),
             reply_flow: ReplyFlow::default(),
+            move_hold: Arc::default(),
             spools: OnceLock::new(),
             next_session: AtomicU64::new(1),
             next_call: AtomicU64::new(CALL),
@@ -82,6 +85,11 @@ impl Sessions {
     /// The node's memory budget.
     pub fn budget(&self) -> &Budget {
         &self.budget
+    }
+
+    /// The hold with which backups suspend this node's moves between queues.
+    pub fn move_hold(&self) -> &Arc<MoveHold> {
+        &self.move_hold
     }
 
     /// Sets the place for the files of backlogs. Until then, closed sessions keep their publishes.

@@ -289,7 +289,7 @@ impl Worker {
             // Wait for a backup's hold to end before deleting the originals. The backup may have opened the targets
             // before the copies arrived, and would then miss these messages.
             let name = format!("Job on queue {:?} in vhost {:?}", self.queue.name, self.queue.vhost);
-            let mut mover = Mover::new(self.broker.service(), &name);
+            let mut mover = Mover::new(Arc::clone(self.broker.sessions().move_hold()), &name);
             while !mover.try_release(0) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

@@ -152,7 +152,7 @@ impl Pump {
             charge: worker.broker.sessions().budget().forwarding.charge(0),
             acks: Vec::new(),
             early_acks: Vec::new(),
-            mover: Mover::new(worker.broker.service(), &worker.key.to_string()),
+            mover: Mover::new(Arc::clone(worker.broker.sessions().move_hold()), &worker.key.to_string()),
             retry_at: None,
             forwarded: 0,
             destination_failed: false,

@@ -86,22 +86,27 @@ impl Session {
         commit.push(publish).map_err(|reason| self.refuse_commit(&commit.source, reason))
     }
 
-    /// Whether the commit's targets have all that the session published to them earlier. Until then the results could
-    /// overtake those messages.
+    /// Whether the commit may be sent, which must then follow at once. It waits until its targets have all that the
+    /// session published to them earlier, since the results could overtake those messages. It also waits while a backup
+    /// opens the queues. No event announces the end of that, so ask again at each tick.
     pub fn may_send_commit(&self, commit: &AtomicCommit) -> bool {
         let mut targets = commit.publishes.iter().flat_map(|publish| publish.route.queues.iter());
         !targets.any(|queue| self.has_publishes_for(queue.group))
+            && commit.pass_hold(self.driver.router.sessions().move_hold())
     }
 
     /// Sends a commit that settles the deliveries with these tags.
     pub fn send_atomic_commit(
         &mut self,
-        commit: AtomicCommit,
+        mut commit: AtomicCommit,
         settlements: &[(u64, Settlement)],
     ) -> Result<(), BrokerError> {
         match self.consuming.take_all(settlements) {
             Some(taken) => self.send_commit(commit, taken),
-            None => Err(self.refuse_commit(&commit.source, CommitRefusal::NotHeld)),
+            None => {
+                commit.end();
+                Err(self.refuse_commit(&commit.source, CommitRefusal::NotHeld))
+            }
         }
     }
 
@@ -114,6 +119,7 @@ impl Session {
         let correlation = match self.request_commit(&commit, &settlements) {
             Ok(correlation) => correlation,
             Err(reason) => {
+                commit.end();
                 self.consuming.restore(settlements.into_iter().map(|(tag, delivery, _)| (tag, delivery)));
                 return Err(self.refuse_commit(&commit.source, reason));
             }
@@ -167,7 +173,10 @@ impl Session {
     pub fn finish_atomic_commit(&mut self) -> Result<(), BrokerError> {
         debug_assert!(self.is_commit_decided());
         let sent = self.committing.as_mut().and_then(|committing| committing.sent.take());
-        let SentCommit { commit, acks, reply, .. } = sent.ok_or(Precondition::NotTransactional)?;
+        let SentCommit { mut commit, acks, reply, .. } = sent.ok_or(Precondition::NotTransactional)?;
+        // A source that was deleted has not replied.
+        commit.end();
+
         let source = &commit.source;
         match reply {
             Some(QueueReply::Done) => {}

@@ -2,10 +2,16 @@
 //!
 //! That queue is the *source*. The session hands it the routed publishes as *results*, and sends nothing to their
 //! targets itself.
+//!
+//! A backup that had opened a target before a commit, and opens the source after it, would have neither the settled
+//! message nor its results. So a commit waits for the end of a backup's [hold](MoveHold), and the backup for the commits
+//! that were sent before.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use warren_cluster::metadata::Metadata;
+use warren_env::time::Instant;
 use warren_error::CommitRefusal;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::QueueKind;
@@ -15,6 +21,7 @@ use warren_queues::quorum::Config;
 use warren_raft::meter::{Charge, Meter};
 
 use super::BufferedPublish;
+use crate::move_hold::{ATOMIC_COMMITS, MoveHold, Mover};
 use crate::queue::put::is_put;
 use crate::queue_rpc::protocol::{CommitResult, QueueReply};
 
@@ -23,6 +30,9 @@ use crate::queue_rpc::protocol::{CommitResult, QueueReply};
 const MAX_PUBLISHES: usize = 1000;
 /// The most bytes of heads, bodies and targets in a commit. A single message may have any size.
 const MAX_BYTES: usize = 4 << 20;
+/// A commit waits this long for a backup at most, and the backup then warns. It is half of the time after which a commit
+/// fails, so that a slow backup disconnects no worker.
+const MAX_BACKUP_WAIT: Duration = Duration::from_secs(30);
 
 /// The publishes of an atomic commit. Dropping it before it is sent leaves no trace in any queue.
 pub struct AtomicCommit {
@@ -30,11 +40,40 @@ pub struct AtomicCommit {
     pub(in crate::session) publishes: Vec<BufferedPublish>,
     /// Counts the publishes, which have left their transaction's spool, until the source has replied.
     memory: Charge,
+    began: Instant,
+    /// Set once the commit has passed the hold. Backups then wait for it until it has [ended](Self::end).
+    mover: OnceLock<Mover>,
 }
 
 impl AtomicCommit {
     pub(in crate::session) fn new(source: Arc<QueueTarget>, meter: &Meter) -> Self {
-        AtomicCommit { source, publishes: Vec::new(), memory: meter.charge(0) }
+        let memory = meter.charge(0);
+        AtomicCommit { source, publishes: Vec::new(), memory, began: Instant::now(), mover: OnceLock::new() }
+    }
+
+    /// Returns whether backups let the commit be sent. Once they have, the answer stays true.
+    pub(in crate::session) fn pass_hold(&self, hold: &Arc<MoveHold>) -> bool {
+        if self.mover.get().is_some() {
+            return true;
+        }
+
+        let mut mover = Mover::new(Arc::clone(hold), ATOMIC_COMMITS);
+        if !mover.try_release(1) {
+            if self.began.elapsed() < MAX_BACKUP_WAIT {
+                return false;
+            }
+            mover.force_release();
+        }
+        self.mover.get_or_init(|| mover);
+        true
+    }
+
+    /// Tells backups that the commit has been applied, or never will be. If it is dropped without this call, its outcome
+    /// is unknown, and a backup that waits for it warns.
+    pub(in crate::session) fn end(&mut self) {
+        if let Some(mover) = self.mover.get_mut() {
+            mover.arrived(1);
+        }
     }
 
     pub(in crate::session) fn push(&mut self, publish: BufferedPublish) -> Result<(), CommitRefusal> {
@@ -127,6 +166,7 @@ impl Committing {
             && (sent.commit.source.group, sent.correlation) == (group, correlation)
         {
             sent.reply.get_or_insert_with(|| reply.clone());
+            sent.commit.end();
         }
     }
 }
@@ -148,6 +188,27 @@ mod tests {
     fn only_a_single_message_may_exceed_the_size_limit() {
         assert_eq!(collect(&[MAX_BYTES + 1]), Ok(()));
         assert_eq!(collect(&[MAX_BYTES, 1]), Err(CommitRefusal::TooLarge { limit: MAX_BYTES }));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_and_a_backup_wait_for_whichever_came_first() {
+        let hold = Arc::new(MoveHold::default());
+        let begin = || AtomicCommit::new(target(QueueKind::Quorum, GROUP), &Meter::new(0));
+        let mut earlier = begin();
+        assert!(earlier.pass_hold(&hold));
+
+        hold.lease(1, 2 * MAX_BACKUP_WAIT);
+        let later = begin();
+        assert!(earlier.pass_hold(&hold) && !later.pass_hold(&hold));
+        assert_eq!(hold.in_transit().len(), 1);
+        earlier.end();
+        drop(earlier);
+        assert_eq!((hold.moves(), hold.in_transit().len()), (1, 0));
+
+        // A commit that waits no longer counts as a move, which makes the backup warn.
+        tokio::time::advance(MAX_BACKUP_WAIT).await;
+        assert!(later.pass_hold(&hold));
+        assert_eq!(hold.moves(), 2);
     }
 
     #[test]

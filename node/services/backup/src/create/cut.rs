@@ -1,10 +1,10 @@
 //! Fixes the list of messages of every queue, and reports where that is not consistent.
 //!
 //! The backup is a *consistent cut*: it misses no message that moves between queues while it runs. Two measures ensure
-//! that. A *hold* stops shovels and jobs from removing messages from their sources. A *lease* makes a queue keep the
-//! messages that it *passes on*, which means dead-letters or releases to other queues. Once the messages in transit
-//! have arrived, a scan of each queue is opened, which fixes its list of messages. The contents are read afterwards,
-//! one page of each queue in turn.
+//! that. A *hold* stops shovels, jobs and atomic commits from removing messages from their sources. A *lease* makes a
+//! queue keep the messages that it *passes on*, which means dead-letters or releases to other queues. Once the messages
+//! in transit have arrived, a scan of each queue is opened, which fixes its list of messages. The contents are read
+//! afterwards, one page of each queue in turn.
 //!
 //! Reply queues come and go all the time, and a lease ends with its queue. But such a queue is an *origin*: no other
 //! queue passes messages to it. Origins are opened first, so a message that has left one is found in a queue that is
@@ -19,6 +19,8 @@
 //! - A shovel or link with the `ack-mode` `on-publish` or `no-ack` has taken messages that its destination does not
 //!   confirm within `TRANSIT_TIMEOUT`.
 //! - A shovel or link fails or is stopped, and cannot wait for the end of the round to acknowledge what it has moved.
+//! - An earlier atomic commit is not decided within `TRANSIT_TIMEOUT`, or a later one cannot wait for the end of the
+//!   round.
 //! - The results of an earlier atomic commit do not reach their targets in time, and cannot be [saved](super::results).
 //! - The outbox of a queue that was deleted earlier does not drain within `DRAIN_TIMEOUT`.
 //! - The only node or most nodes of a deleted durable queue are down, and no earlier backup or standby has seen that
@@ -29,6 +31,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use warren_broker::moves::ATOMIC_COMMITS;
 use warren_management::Code;
 
 use super::Backup;
@@ -60,18 +63,19 @@ impl Backup<'_> {
         let mut spool =
             Spool::new(self.writer.store.directory().map_or_else(|| self.link.spool_directory(), Path::to_owned));
 
-        // A queue's scan lists no waiting results of atomic commits, so wait for them before any list is fixed.
-        let mut late = self.await_results()?;
-
         // Count how often shovels and jobs have moved messages, before and after the queues are opened. A difference
         // shows that their suspension expired in between.
         let mut before = Moves::default();
         let mut after = Moves::default();
         let mut carriers = Vec::new();
+        let mut late = Late::default();
         self.writer.deferring(|| {
             holding(self.link, Suspension::Moves(manifest.id), || {
                 before = self.moves();
                 carriers = self.await_arrivals(&before)?;
+                // A queue's scan lists no waiting results of atomic commits, so wait for them before any list is fixed.
+                // The hold keeps further ones from being committed.
+                late = self.await_results()?;
                 self.cut(&mut spool, &mut late, manifest, copies)?;
                 after = self.moves();
                 Ok(())
@@ -131,8 +135,8 @@ impl Backup<'_> {
         self.link.moves().unwrap_or_default()
     }
 
-    /// Waits for the messages that were in transit at the `start` of the hold. Names the shovels and links whose
-    /// messages may not have arrived.
+    /// Waits for the messages that were in transit at the `start` of the hold. Names the movers whose messages may
+    /// not have arrived.
     fn await_arrivals(&self, start: &Moves) -> Result<Vec<String>> {
         if start.in_transit == 0 {
             return Ok(Vec::new());
@@ -287,6 +291,11 @@ fn may_have_moved(before: &Moves, after: &Moves, queues: usize) -> bool {
 }
 
 fn transit_warning(carrier: String) -> String {
+    if carrier == ATOMIC_COMMITS {
+        return "an atomic commit was waiting for its queue, so its message and its results may be missing: repeat the \
+                backup once that queue has a leader"
+            .to_owned();
+    }
     format!(
         "{carrier} has the ack-mode on-publish or no-ack, and had taken messages that its destination had not \
          confirmed, which may be missing: repeat the backup once its destination takes messages"

@@ -14,6 +14,7 @@ use crate::protocol::Operation;
 use crate::{QueueName, Result};
 
 /// What remains after the wait for the results of earlier commits.
+#[derive(Default)]
 pub struct Late {
     /// The queues whose results are to be saved.
     pub sources: Vec<QueueName>,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use warren_broker::moves::{MoveHold, queue_config};
+use warren_broker::moves::queue_config;
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_management::Result;
 use warren_proto::ids::NodeId;
@@ -21,7 +21,7 @@ impl Node {
     pub(super) async fn hold(&self, hold: Suspension, ttl_ms: u32, is_forwarded: bool) {
         let ttl = Duration::from_millis(ttl_ms.into());
         match hold {
-            Suspension::Moves(backup) => self.broker.service::<MoveHold>().lease(backup, ttl),
+            Suspension::Moves(backup) => self.broker.sessions().move_hold().lease(backup, ttl),
             Suspension::Expiry => self.broker.queue_transport().hold_expiry(ttl),
         }
         if is_forwarded {
@@ -41,7 +41,7 @@ impl Node {
     pub(super) fn own_moves(&self) -> Moves {
         // Read the count before `in_transit`, so that a message that leaves in between shows both in this reply and in
         // the next count.
-        let hold = self.broker.service::<MoveHold>();
+        let hold = self.broker.sessions().move_hold();
         let count = hold.moves();
         let in_transit = hold.in_transit();
 

@@ -1,4 +1,4 @@
-//! Keeps shovels and jobs from taking messages out of queues that a backup has not opened yet.
+//! Keeps shovels, jobs and atomic commits from taking messages out of queues that a backup has not opened yet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,8 +7,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use warren_env::time::Instant;
 
-/// A [service](crate::Broker::service) with the end of each backup's lease. While one lasts, a [`Mover`] may publish
-/// copies but keeps their originals.
+/// The name of the [`Mover`] of every atomic commit.
+pub const ATOMIC_COMMITS: &str = "atomic commits";
+
+/// The end of each backup's lease on this node. While one lasts, a [`Mover`] may publish copies but keeps their
+/// originals.
 #[derive(Default)]
 pub struct MoveHold(Mutex<State>);
 
@@ -60,7 +63,7 @@ impl MoveHold {
     }
 }
 
-/// One shovel, link or job, as the hold sees it.
+/// One shovel, link, job or atomic commit, as the hold sees it.
 pub struct Mover {
     hold: Arc<MoveHold>,
     name: Arc<str>,
