@@ -38,6 +38,13 @@ pub struct ShovelPosition {
     /// The number of messages still to copy before `delete_after` is reached.
     #[prost(uint64, optional, tag = "8")]
     pub remaining: Option<u64>,
+    /// The seed of `checksum`: the identity of the stream if it is in the shovel's cluster, and otherwise 0.
+    #[prost(fixed64, tag = "9")]
+    pub identity: u64,
+    /// Set while the anchor comes from a backup, whose stream and shovel the restore has created anew. The value is the
+    /// revision that is a part of `source`.
+    #[prost(uint64, optional, tag = "10")]
+    pub restored: Option<u64>,
 }
 
 impl Record for ShovelPosition {
@@ -49,7 +56,7 @@ impl Record for ShovelPosition {
     }
 
     fn decode(payload: &Payload) -> Result<Self, Invalid> {
-        Ok(stored::decode::<Self, Self>(payload, 8)?.0)
+        Ok(stored::decode::<Self, Self>(payload, 10)?.0)
     }
 }
 
@@ -57,6 +64,19 @@ impl ShovelPosition {
     /// Reads a shovel's position. A static shovel has no `vhost`.
     pub fn get(tree: &Tree, vhost: Option<&str>, shovel: &str) -> Result<Option<Self>, Invalid> {
         Ok(stored::get::<Self>(tree, &layout::shovel_position(vhost, shovel))?.map(|stored| stored.record))
+    }
+
+    /// Sets the position of a shovel that a restore is about to define. Does nothing if the shovel exists, since it then
+    /// has its own. The shovel's first save ties the record to its parameter.
+    pub fn restore(&self, vhost: &str, shovel: &str) -> Write {
+        let guards = vec![
+            Guard::Test(layout::vhost(vhost), Condition::HasPayload(true)),
+            Guard::Absent(layout::parameter(vhost, SHOVEL, shovel).into()),
+        ];
+        let path = layout::shovel_position(Some(vhost), shovel);
+        let put =
+            Op::Put { path, condition: Condition::always(), payload: Some(Record::encode(self)), keep_while: None };
+        Op::If(Guard::All(guards), vec![put], Vec::new()).into()
     }
 
     /// Sets the position, or removes it. Does nothing if the shovel is gone, or if the position has changed since

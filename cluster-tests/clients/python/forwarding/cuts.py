@@ -131,3 +131,29 @@ def test_shovels_to_and_from_another_broker_cause_no_warning(home: Site, peer: S
     await_round(home, "out")
     assert COUNT + 1 in back_up(home, tmp_path)
     await_round(home, "out")
+
+
+@alone
+@pytest.mark.parametrize("source", ["local", "remote"])
+def test_a_restored_shovel_resumes_at_its_position_in_a_stream(home: Site, peer: Site, tmp_path: Path, source: str) -> None:
+    with peer.sibling("-source") as other:
+        site, uri = (home, home.local) if source == "local" else (other, other.uri)
+        site.queue("log", x_queue_type="stream")
+        site.channel.confirm_delivery()
+        home.policy("^out$", max_length=5, overflow="reject-publish")
+        shovel = {"src_uri": uri, "src_queue": "log", "src_consumer_args": {"x-stream-offset": "next"}, "dest_queue": "out"}
+        home.shovel(**shovel)
+        home.shovel_status(state="running")
+        site.publish("log", range(5))
+        home.shovel_status(forwarded=5)
+
+        # A shovel saves its position when it restarts. The later messages wait for the full destination.
+        home.shovel(**shovel, src_prefetch_count=100)
+        home.shovel_status(forwarded=0, state="running")
+        site.publish("log", range(5, 10))
+        home.tool("backup", "create", tmp_path / "backup")
+
+        peer.tool("backup", "restore", tmp_path / "backup", "--vhost", home.vhost, "--remote-links")
+        peer.api("DELETE", f"policies/{peer.v}/p")
+        peer.shovel_status(forwarded=5)
+        assert sorted(int(body) for _, _, body in peer.take("out", 10)) == list(range(10))

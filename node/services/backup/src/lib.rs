@@ -25,6 +25,7 @@ pub mod fuzzing;
 mod import;
 pub mod jobs;
 mod leases;
+mod link_state;
 mod list;
 mod messages;
 mod node;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message as _;
 use serde_json::Value;
 use warren_client::Receipt;
 use warren_metastore::records::QueueMark;
@@ -13,7 +14,9 @@ use warren_metastore::records::QueueMark;
 use crate::definitions::{Definitions, ExceededLimits, Steps};
 use crate::format::line;
 use crate::format::manifest::{Limits, QueueEntry};
+use crate::format::page::Page;
 use crate::leases::holding;
+use crate::link_state::LinkState;
 use crate::protocol::answers::Start;
 use crate::protocol::{Admission, Marking, Operation, Put, SourceLimits, Suspension, retry};
 use crate::receipts::Filled;
@@ -152,17 +155,33 @@ impl Restore<'_> {
         self.fill_all(work.extract_if(.., |(queue, _)| queue.holds_for.is_none()).collect())?;
         self.fill_all(work)?;
         quotas.iter().try_for_each(|quotas| self.define(quotas))?;
+
+        let mut link_state = LinkState::default();
         if options.queue.is_none() {
-            self.archive.read(&self.archive.manifest.record_pages(), &mut |_, page| {
-                retry(|| link.store_records(options.vhost.clone(), &page, progress))
+            let file = self.archive.manifest.record_pages();
+            self.archive.read(&file, &mut |_, page| {
+                let mut page = self.archive.decode(&file, page)?;
+                link_state.take_from(&mut page);
+                self.store_records(&page)
             })?;
         }
+
         // Check the queues before starting shovels and federation links, which would remove messages from them.
         let filled = std::mem::take(&mut *self.filled.lock());
         for (entry, queue) in filled {
             queue.check(link, progress, || self.has_transient(&entry))?;
         }
-        self.failure.lock().take().map_or_else(|| self.define(&steps.links), Err)
+        self.failure.lock().take().map_or(Ok(()), Err)?;
+        self.store_records(&link_state.into_page(&steps))?;
+        self.define(&steps.links)
+    }
+
+    fn store_records(&self, page: &Page) -> Result<()> {
+        let page = Bytes::from(page.encode_to_vec());
+        if page.is_empty() {
+            return Ok(());
+        }
+        retry(|| self.link.store_records(self.options.vhost.clone(), &page, self.progress))
     }
 
     /// Runs `declare` while the exceeded `max-queues` limits are lifted, and then restores them. If the tool is killed

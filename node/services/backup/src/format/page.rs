@@ -1,7 +1,7 @@
 //! The page: the unit in which messages travel between a tool and a node, and in which a backup stores them.
 
 use bytes::Bytes;
-use warren_metastore::records::MqttSession;
+use warren_metastore::records::{MqttSession, ShovelPosition};
 use warren_proto::message::Message;
 use warren_proto::peer::StreamTracked;
 use warren_proto::stream::Chunk;
@@ -32,6 +32,8 @@ pub struct Page {
     pub sessions: Vec<MqttSession>,
     #[prost(message, repeated, tag = "6")]
     pub retained: Vec<Retained>,
+    #[prost(message, repeated, tag = "7")]
+    pub positions: Vec<Position>,
 }
 
 /// A queue's message. Times are by the wall clock, in ms since 1970, since each cluster has a time of its own.
@@ -77,6 +79,17 @@ pub struct Retained {
     pub vhost: String,
     #[prost(bytes = "bytes", tag = "2")]
     pub content: Bytes,
+}
+
+/// Where a dynamic shovel resumes in its source stream.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Position {
+    #[prost(string, tag = "1")]
+    pub vhost: String,
+    #[prost(string, tag = "2")]
+    pub shovel: String,
+    #[prost(message, required, tag = "3")]
+    pub record: ShovelPosition,
 }
 
 impl Item {

@@ -1,4 +1,4 @@
-//! Reads one version of the metadata for a backup: definitions, the list of queues, and MQTT's state.
+//! Reads one version of the metadata for a backup: definitions, the list of queues, and the state of MQTT and links.
 
 use std::sync::Arc;
 
@@ -6,15 +6,17 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use warren_broker::definitions::export::export;
+use warren_broker::extension::SHOVEL;
 use warren_broker::moves::queue_config;
 use warren_broker::{Broker, clock};
 use warren_management::{Error as NodeError, Result};
 use warren_metastore::projections::{QueueTarget, View};
-use warren_metastore::records::{MqttRetained, MqttSession, QueueKind};
+use warren_metastore::records::{MqttRetained, MqttSession, Parameter, QueueKind, ShovelPosition};
+use warren_metastore::tree::Tree;
 
 use super::destinations::Destinations;
 use crate::format::manifest::{Limits, QueueEntry, Retention};
-use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page, Retained};
+use crate::format::page::{ITEM_BYTES, PAGE_BYTES, Page, Position, Retained};
 use crate::protocol::answers::CatalogPart;
 
 const QUEUES_PER_REPLY: usize = 2048;
@@ -119,6 +121,24 @@ fn records(view: &View, send: &dyn Fn(Page)) {
             make_room(&mut page, container.len());
             page.retained.push(Retained { vhost: vhost.name.to_string(), content: Bytes::from_owner(container) });
         });
+        for position in positions(view.tree(), &vhost.name) {
+            make_room(&mut page, position.encoded_len());
+            page.positions.push(position);
+        }
     }
     send(page);
+}
+
+/// The positions of a virtual host's shovels. They are read before any queue is opened, so the backup's copy of a
+/// destination is at least as new as its shovel's position.
+fn positions(tree: &Tree, vhost: &str) -> Vec<Position> {
+    let parameters = Parameter::list(tree, vhost).unwrap_or_default();
+    let shovels = parameters.iter().filter(|parameter| *parameter.component == *SHOVEL);
+    shovels
+        .filter_map(|shovel| {
+            let mut record = ShovelPosition::get(tree, Some(vhost), &shovel.name).ok()??;
+            record.restored.get_or_insert(shovel.create_revision.0);
+            Some(Position { vhost: vhost.to_owned(), shovel: shovel.name.to_string(), record })
+        })
+        .collect()
 }

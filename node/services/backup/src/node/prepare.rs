@@ -17,7 +17,7 @@ use warren_proto::message::Message;
 
 use super::Node;
 use crate::format::manifest::QueueEntry;
-use crate::format::page::{Page, Retained};
+use crate::format::page::{Page, Position, Retained};
 use crate::protocol::answers::{Begun, Notices, Start, Survey};
 use crate::{Error, QueueName};
 
@@ -148,8 +148,8 @@ impl Node {
         Ok(Begun { starts })
     }
 
-    /// Restores MQTT sessions and retained messages. Those that the cluster already has are newer than the backup, and
-    /// are kept.
+    /// Restores MQTT sessions, retained messages and the state of links. Those that the cluster already has are newer
+    /// than the backup, and are kept.
     pub(super) async fn restore_records(&self, page: Page, only: Option<&str>) -> Result<()> {
         self.fence().await?;
         let tree = self.broker.metadata().tree();
@@ -180,6 +180,11 @@ impl Node {
             let key = message.mqtt_key();
             if is_wanted(&vhost) && MqttRetained::get(&tree, &vhost, key).is_none() {
                 writes.push((MqttRetained::put(&vhost, key, content[..].into()), content.len()));
+            }
+        }
+        for Position { vhost, shovel, record } in page.positions {
+            if is_wanted(&vhost) {
+                writes.push((record.restore(&vhost, &shovel), record.encoded_len()));
             }
         }
         self.write(writes).await

@@ -103,6 +103,11 @@ impl Cursor {
         self.expected
     }
 
+    /// Notes the identity of the stream that the coming marks are of.
+    pub fn set_identity(&mut self, identity: u64) {
+        self.blank.identity = identity;
+    }
+
     /// Prepares a new subscription. Returns the offset to subscribe at, or `None` if the `configured` offset applies.
     pub fn begin(&mut self, is_certain: bool, configured: Option<&FieldValue>) -> Option<FieldValue> {
         self.is_certain = is_certain;
@@ -140,6 +145,15 @@ impl Cursor {
         self.expected = None;
     }
 
+    /// Takes a subscription's first delivery for the anchor of a restored position if it is the same message. `checksum`
+    /// returns the delivery's checksum in a stream of the given identity.
+    pub fn recognise_restored(&mut self, mark: Mark, checksum: impl FnOnce(u64) -> u64) {
+        let Some(position) = self.position.as_ref().filter(|position| position.restored.is_some()) else { return };
+        if self.expected == Some(Mark { offset: mark.offset, checksum: checksum(position.identity) }) {
+            self.expected = Some(mark);
+        }
+    }
+
     /// Decides what to do with a delivery. `mark` is `None` for a message without an offset. Fails if the delivery
     /// shows that the stream has been replaced since the anchor was set.
     pub fn deliver(&mut self, tag: u64, mark: Option<Mark>, now_ms: impl FnOnce() -> u64) -> Result<Verdict> {
@@ -157,10 +171,11 @@ impl Cursor {
             self.misses = 0;
             // Skip the anchor only in a known stream. An ordinary queue may ignore the offset, and its next message is
             // a new one even if it looks like the anchor.
-            if self.started(now_ms()).is_copied && self.is_certain && expected == Some(mark) {
+            let is_copied = self.started(now_ms()).is_copied && self.is_certain && expected == Some(mark);
+            self.set_anchor(mark, is_copied);
+            if is_copied {
                 return Ok(Verdict::Skip);
             }
-            self.set_anchor(mark, false);
         }
         self.in_flight.push_back(InFlight { tag, mark, is_confirmed: false });
         Ok(Verdict::Forward)
@@ -222,7 +237,9 @@ impl Cursor {
         if let Some(position) = &mut self.position {
             position.offset = Some(mark.offset);
             position.checksum = mark.checksum;
+            position.identity = self.blank.identity;
             position.is_copied = is_copied;
+            position.restored = None;
         }
     }
 }
@@ -311,6 +328,24 @@ mod tests {
                 assert!(cursor.deliver(0, Some(other), || STARTED_MS).is_err());
             }
             assert_eq!(cursor.begin(true, Some(&first)), None);
+        }
+    }
+
+    #[test]
+    fn only_a_restored_position_holds_in_a_stream_of_another_identity() {
+        for (restored, body, holds) in [(Some(7), 100, true), (Some(7), 55, false), (None, 100, false)] {
+            let mut original = with_deliveries(1);
+            original.confirm(0);
+            let mut position = original.position().cloned().unwrap();
+            position.restored = restored;
+
+            let mut cursor = Cursor::new(source(1, &[1]), Some(position));
+            cursor.set_identity(9);
+            cursor.begin(true, None);
+            let mark = Mark { offset: 100, checksum: 9 + body };
+            cursor.recognise_restored(mark, |identity| identity + body);
+            assert_eq!(cursor.deliver(0, Some(mark), || STARTED_MS).ok(), holds.then_some(Verdict::Skip));
+            assert_eq!(cursor.anchor() == Some(mark), holds);
         }
     }
 

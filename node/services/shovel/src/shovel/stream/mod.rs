@@ -6,7 +6,8 @@
 //! before it, the stream has been replaced, and the shovel starts as it did the first time.
 //!
 //! A new stream may have the same body at the same offset. So the hash also covers the identity of a stream in this
-//! cluster. Another broker reports no identity, but ends the subscription when its stream is deleted.
+//! cluster. Another broker reports no identity, but ends the subscription when its stream is deleted. A restored stream
+//! has a new identity, so a position from a backup is checked with the identity that it was saved with.
 //!
 //! Another broker does not report a queue's type either. Until the first message shows whether its queue is a stream, the
 //! position holds only the time of the first subscription, at which a later one starts.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use warren_broker::feature_flags::Release;
 use warren_broker::metadata::now_ms;
 use warren_metastore::records::ShovelPosition;
 use warren_proto::ids::Reference;
@@ -45,10 +46,22 @@ impl Tracker {
         let offset = shovel.consumer_arguments.get(OFFSET);
         let offset =
             offset.and_then(|value| value.as_str().map(str::to_owned).or(value.as_int().map(|n| n.to_string())));
-        let names = source.terminus.fields().into_iter().flat_map(|(key, name)| [key, name.as_str()]);
+        let source_at = |revision: u64| {
+            let names = source.terminus.fields().into_iter().flat_map(|(key, name)| [key, name.as_str()]);
+            names.chain(offset.as_deref()).fold(revision, |seed, part| hash(seed, part.as_bytes()))
+        };
+
+        // A position from a backup belongs to this shovel if its original had the same source.
+        let mut position = stored(worker);
+        if let Some(position) = &mut position
+            && position.restored.map(source_at) == Some(position.source)
+        {
+            position.source = source_at(created.0);
+            position.restored = position.offset.map(|_| created.0);
+        }
 
         let mut blank = ShovelPosition::default();
-        blank.source = names.chain(offset.as_deref()).fold(created.0, |seed, part| hash(seed, part.as_bytes()));
+        blank.source = source_at(created.0);
         blank.addresses = source.uris.iter().map(|uri| source.protocol.address(uri)).collect();
         blank.delete_after = match shovel.delete_after {
             DeleteAfter::Never => None,
@@ -57,7 +70,7 @@ impl Tracker {
         };
 
         Tracker {
-            cursor: Mutex::new(Cursor::new(blank, stored(worker))),
+            cursor: Mutex::new(Cursor::new(blank, position)),
             identity: AtomicU64::new(0),
             saving: tokio::sync::Mutex::default(),
             changed: Notify::new(),
@@ -86,6 +99,7 @@ impl Tracker {
 
     pub(super) fn set_identity(&self, identity: u64) {
         self.identity.store(identity, Ordering::Relaxed);
+        self.cursor().set_identity(identity);
     }
 
     /// `None` for a message without an offset.
@@ -100,7 +114,13 @@ impl Tracker {
     }
 
     pub fn deliver(&self, delivery: &Delivery) -> Result<Verdict> {
-        self.update(|cursor| cursor.deliver(delivery.tag, self.mark_of(&delivery.message), now_ms))
+        let mark = self.mark_of(&delivery.message);
+        self.update(|cursor| {
+            if let Some(mark) = mark {
+                cursor.recognise_restored(mark, |identity| hash(identity, delivery.message.body()));
+            }
+            cursor.deliver(delivery.tag, mark, now_ms)
+        })
     }
 
     pub fn confirm(&self, tags: impl Iterator<Item = u64>) {
@@ -142,10 +162,13 @@ impl Tracker {
 
     async fn save(&self, worker: &Worker) -> Save {
         let _saving = self.saving.lock().await;
-        let (position, moved) = {
+        let (mut position, moved) = {
             let cursor = self.cursor();
             (cursor.position().cloned(), cursor.moved())
         };
+        if let Some(position) = position.as_mut().filter(|_| !worker.broker.feature_flags().has(Release::V0_11)) {
+            position.identity = 0;
+        }
 
         if stored(worker) != position {
             let metadata = worker.broker.metadata();
