@@ -330,6 +330,11 @@ fn a_removed_link_or_shovel_has_its_queue_drained_and_deleted() {
 }
 
 #[test]
+fn a_link_or_shovel_shares_its_queue_with_no_other_consumer() {
+    passes("run 1 --script shared-upstream-queue");
+}
+
+#[test]
 fn a_two_way_link_follows_the_consumers_through_an_alarm_and_crashes() {
     passes_on_both_hosts("two-way-classic");
     passes("run 1 --script two-way-quorum");

@@ -1,6 +1,7 @@
 //! Shovels and federation links under what operators do every day: imports, renames, and changes of permissions.
 
 pub mod links;
+pub mod sharing;
 pub mod shovels;
 pub mod workload;
 

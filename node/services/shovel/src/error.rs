@@ -26,6 +26,11 @@ pub enum Error {
     TooLarge(usize),
     #[error("the source stream lacks the message at the shovel's position, and may have been replaced")]
     StreamReplaced,
+    #[error(
+        "the upstream queue '{0}' has another consumer, which would take half of its messages; if that is another \
+         cluster of this name, stop its link, or rename this cluster with set_cluster_name"
+    )]
+    SharedQueue(String),
     #[error("the broker does not support {0}")]
     Unsupported(&'static str),
     #[error("invalid definition: {0}")]

@@ -33,8 +33,8 @@ const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// was unbound have arrived by then.
 const IDLE: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// A consumer that stays on a former queue for this long is not a leftover of this link's earlier connection.
-const IN_USE_LIMIT: Duration = Duration::from_secs(60);
+/// A consumer that stays on a queue for this long is not a leftover of the worker's earlier connection.
+pub const IN_USE_LIMIT: Duration = Duration::from_secs(60);
 /// How long a removed link's queue stays bound for a new link of its exchange that has not connected yet.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(60);
 /// A destination that takes no message for this long is reported.

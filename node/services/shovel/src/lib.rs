@@ -28,6 +28,7 @@ mod rewrite;
 mod rpc;
 mod service;
 mod settings;
+mod sharing;
 mod shovel;
 mod shutdown;
 mod status;

@@ -232,6 +232,11 @@ impl Pump {
         self.source.resubscribe(&Subscription { tag: &tag, ..*subscription }).await
     }
 
+    /// Whether the source may still count earlier consumers of this pump, for the messages that they hold.
+    pub fn has_resubscribed(&self) -> bool {
+        self.window_start > 0
+    }
+
     pub fn progress(&self) -> Progress {
         let pending = (self.pending.len() + self.rejected.count()) as u64;
         let unconfirmed = self.unconfirmed.len() as u64;

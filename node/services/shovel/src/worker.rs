@@ -43,7 +43,7 @@ pub enum Stop {
 pub enum Ended {
     /// The shovel has reached its `src-delete-after`, or the end of its lifetime.
     Finished,
-    /// A link connects again at once, to go on with another queue.
+    /// The worker connects again at once: its queue is another one, or has become free after a long wait.
     QueueChanged,
 }
 

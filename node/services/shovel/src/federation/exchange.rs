@@ -26,6 +26,7 @@ use crate::pump::{Pump, Transform};
 use crate::rebinding;
 use crate::refusals::OnRefusal;
 use crate::rewrite;
+use crate::sharing;
 use crate::worker::{Pumps, Worker};
 
 /// Interval between checks for changed bindings.
@@ -45,8 +46,13 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
         tracing::warn!(worker = %worker.key, "upstream has this cluster's name: messages may be dropped as cycles");
     }
 
-    // Record the queue before declaring it, so that no crash leaves a queue that the cluster does not know of.
+    // Look for another cluster's link first. This link would replace its bindings, and later retire its queue.
     let queue = queue_name(&worker.key, &hop.downstream.cluster, &uri);
+    if must_be_alone(worker, &uri, &queue, upstream) {
+        sharing::await_unused(worker, &mut *source, &queue).await?;
+    }
+
+    // Record the queue before declaring it, so that no crash leaves a queue that the cluster does not know of.
     remembered::remember(worker, upstream, &uri, &queue).await?;
 
     let (view, bindings) = read_bindings(worker)?;
@@ -54,7 +60,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
     mirror.declare(&mut *source, upstream).await?;
     let internal = mirror.rebuild(&mut *source).await?;
     let pump = pumps.forward.insert(new_pump(worker, upstream, source, &uri, &worker.key.source, hop)?);
-    let mut link = Link { mirror, internal, pump, is_subscribed: false };
+    let mut link = Link { upstream, mirror, internal, pump, is_subscribed: false };
 
     let report_started = || worker.started([("uri".into(), uri.to_string())]);
     let predecessors = former::predecessors(worker, &queue);
@@ -66,7 +72,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
             return Ok(());
         }
     }
-    link.subscribe(upstream).await?;
+    link.subscribe().await?;
     report_started();
 
     let upkeep = async {
@@ -76,8 +82,16 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
     link.serve(upkeep).await.map(drop)
 }
 
+/// Whether a second consumer of the link's queue would be a stranger. A queue inside this cluster has no such rival, and
+/// two upstreams with one address share their queue on purpose.
+fn must_be_alone(worker: &Worker, uri: &Uri, queue: &str, upstream: &Upstream) -> bool {
+    !Protocol::Amqp091.is_local(uri)
+        && !remembered::is_used_by(worker, &remembered::other_links(worker), queue, &upstream.uris)
+}
+
 /// A link whose queue is declared and bound.
 struct Link<'a> {
+    upstream: &'a Upstream,
     mirror: Mirror<'a>,
     /// The internal exchange that feeds the queue.
     internal: String,
@@ -92,13 +106,22 @@ enum Served {
 }
 
 impl Link<'_> {
-    async fn subscribe(&mut self, upstream: &Upstream) -> Result {
+    async fn subscribe(&mut self) -> Result {
+        let upstream = self.upstream;
         let tag = upstream.tag(&self.mirror.worker.key.upstream);
         let arguments = FieldTable::new();
         let subscription =
             Subscription { queue: &self.mirror.queue, tag: &tag, prefetch: upstream.prefetch, arguments: &arguments };
         self.pump.source.subscribe(&subscription).await?;
         self.is_subscribed = true;
+        self.check_alone().await
+    }
+
+    async fn check_alone(&mut self) -> Result {
+        let Mirror { worker, uri, queue, .. } = &self.mirror;
+        if self.is_subscribed && must_be_alone(worker, uri, queue, self.upstream) {
+            sharing::check_alone(&mut *self.pump.source, queue).await?;
+        }
         Ok(())
     }
 
@@ -109,6 +132,7 @@ impl Link<'_> {
         let mut poll = tokio::time::interval(BINDING_POLL);
         poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let mut rebind_at = rebinding::next(self.mirror.bindings.len());
+        let mut check_at = sharing::next_check();
         loop {
             tokio::select! {
                 () = &mut work => return Ok(Served::WorkDone),
@@ -119,6 +143,10 @@ impl Link<'_> {
                     let is_renamed = worker.cluster_name() != self.mirror.hop.downstream.cluster;
                     if is_renamed && remembered::is_current(worker, &self.mirror.queue) {
                         return Ok(Served::Renamed);
+                    }
+                    if check_at <= Instant::now() {
+                        self.check_alone().await?;
+                        check_at = sharing::next_check();
                     }
                     self.mirror.update(&mut *self.pump.source, &self.internal).await?;
                     if rebind_at <= Instant::now() {

@@ -7,6 +7,7 @@ pub mod stream;
 mod transform;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use warren_client::Uri;
@@ -17,6 +18,7 @@ use crate::error::{Error, Result};
 use crate::former::{self, Owner};
 use crate::pump::{self, Pump};
 use crate::rebinding;
+use crate::sharing;
 use crate::status::State;
 use crate::worker::{Ended, Pumps, Worker};
 use definition::DeleteAfter;
@@ -24,6 +26,9 @@ pub use definition::{Shovel, Side, Terminus};
 use own_queue::Feed;
 use stream::Tracker;
 use transform::Transform;
+
+/// After a longer wait for its queue, a shovel connects again. Its destination has had no heartbeats meanwhile.
+const MAX_SILENCE: Duration = Duration::from_secs(2);
 
 /// Runs for as long as the source stays connected.
 #[warren_env::boxed]
@@ -38,7 +43,21 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, pumps
     // Open the destination first, so that nothing is taken from the source unless it has somewhere to go.
     let (destination, to) = open_destination(worker, shovel).await?;
     let (mut source, from, terminus) = open(worker, &shovel.source).await?;
-    let (queue, origin) = source_queue(worker, shovel, &mut *source, &from, terminus).await?;
+    let (queue, origin) = match terminus {
+        Terminus::Queue(name) | Terminus::Address(name) => {
+            own_queue::give_up(worker).await?;
+            (name, Origin::Named)
+        }
+        Terminus::Exchange { name, key } => {
+            let feed = Feed { exchange: name.unwrap_or_default(), key: key.unwrap_or_default() };
+            if own_queue::await_unused(worker, shovel, &mut *source, &from, &feed).await? > MAX_SILENCE {
+                let close = futures_util::future::join(source.close(), destination.close());
+                let _ = timeout(worker.close_timeout(), close).await;
+                return Ok(Ended::QueueChanged);
+            }
+            (own_queue::declare(worker, shovel, &mut *source, &from, &feed).await?, Origin::Durable(feed))
+        }
+    };
     let stream = stream::Source::new(worker, shovel, tracker, &*source, &from, &queue);
     let remaining = stream.remaining().or(remaining);
 
@@ -56,6 +75,9 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, pumps
     let prefetch = pump.quota.map_or(shovel.prefetch, |quota| quota.min(shovel.prefetch.into()) as u16);
     let subscription = Subscription { queue: &queue, tag: &tag, prefetch, arguments: &shovel.consumer_arguments };
     stream.subscribe(pump, &subscription).await?;
+    if matches!(origin, Origin::Durable(_)) {
+        check_alone(shovel, &from, pump, &queue).await?;
+    }
 
     // With the offset `next`, report that the shovel runs only once its starting offset is saved. Until then, an
     // interruption could still move the starting point.
@@ -108,6 +130,14 @@ pub async fn run(worker: &Worker, shovel: &Shovel, tracker: &Arc<Tracker>, pumps
         }
         None => forward.await,
     }
+}
+
+/// Fails if a stranger consumes from the shovel's own queue too.
+async fn check_alone(shovel: &Shovel, from: &Uri, pump: &mut Pump, queue: &str) -> Result {
+    if own_queue::must_be_alone(shovel, from) && !pump.has_resubscribed() {
+        sharing::check_alone(&mut *pump.source, queue).await?;
+    }
+    Ok(())
 }
 
 /// Ends a shovel that has moved its count. The rest of its own queue is not wanted, and a removal would forward it.
@@ -163,6 +193,7 @@ async fn forward(
             Origin::Named => pump.turn().await,
             // The deadline comes first, since a busy pump's turn is always ready.
             Origin::Durable(feed) if rebind_at <= Instant::now() => {
+                check_alone(shovel, from, pump, subscription.queue).await?;
                 pump.source.apply(vec![bind(&feed.exchange, &feed.key, subscription.queue)]).await?;
                 rebind_at = rebinding::next(1);
                 continue;
@@ -278,23 +309,6 @@ enum Origin {
     Named,
     /// Its [own](own_queue), with what feeds it.
     Durable(Feed),
-}
-
-/// What to subscribe to.
-async fn source_queue(
-    worker: &Worker,
-    shovel: &Shovel,
-    source: &mut dyn End,
-    uri: &Uri,
-    terminus: Terminus,
-) -> Result<(String, Origin)> {
-    let feed = match terminus {
-        Terminus::Queue(name) | Terminus::Address(name) => {
-            return own_queue::give_up(worker).await.map(|()| (name, Origin::Named));
-        }
-        Terminus::Exchange { name, key } => Feed { exchange: name.unwrap_or_default(), key: key.unwrap_or_default() },
-    };
-    Ok((own_queue::declare(worker, shovel, source, uri, &feed).await?, Origin::Durable(feed)))
 }
 
 /// Both ends by the keys of a definition, without credentials.

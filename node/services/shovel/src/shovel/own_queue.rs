@@ -3,6 +3,8 @@
 //! The queue is durable, so it collects messages while the shovel restarts or moves. Its record in the metadata lets the
 //! cluster [retire](crate::former) it once the shovel is removed or has another source.
 
+use std::time::Duration;
+
 use warren_client::Uri;
 use warren_metastore::records::{Stored, UpstreamQueue};
 use warren_proto::amqp091::FieldTable;
@@ -13,6 +15,7 @@ use crate::end::{End, Protocol};
 use crate::error::{Error, Result};
 use crate::federation::{INTERNAL_PURPOSE, remembered};
 use crate::job::{Key, hash};
+use crate::sharing;
 use crate::worker::Worker;
 
 /// Bytes of the shovel's name in that of its queue, at most.
@@ -26,11 +29,40 @@ pub struct Feed {
     pub key: String,
 }
 
+/// Whether a second consumer of the queue would be a stranger that takes messages. A stream keeps them for every reader.
+pub fn must_be_alone(shovel: &Shovel, uri: &Uri) -> bool {
+    let kind = shovel.source.queue_arguments.get(QUEUE_TYPE).and_then(|kind| kind.as_str());
+    !shovel.source.protocol.is_local(uri) && kind != Some("stream")
+}
+
+/// Like [`sharing::await_unused`]. If the queue stays in use and the cluster has been renamed, the next attempt gets a
+/// queue under the new name.
+#[warren_env::boxed]
+pub async fn await_unused(
+    worker: &Worker,
+    shovel: &Shovel,
+    source: &mut dyn End,
+    uri: &Uri,
+    feed: &Feed,
+) -> Result<Duration> {
+    if !must_be_alone(shovel, uri) {
+        return Ok(Duration::ZERO);
+    }
+
+    let recorded = present(worker, shovel, uri, feed, remembered::records(worker)).map(|stored| stored.record.queue);
+    let queue = recorded.unwrap_or_else(|| new_name(worker, shovel, uri, feed));
+    let waited = sharing::await_unused(worker, source, &queue).await;
+    if matches!(waited, Err(Error::SharedQueue(_))) && new_name(worker, shovel, uri, feed) != queue {
+        remember(worker, shovel, uri, feed, Some(&queue)).await?;
+    }
+    waited
+}
+
 /// Records, declares and binds the durable queue, and returns its name.
 #[warren_env::boxed]
 pub async fn declare(worker: &Worker, shovel: &Shovel, source: &mut dyn End, uri: &Uri, feed: &Feed) -> Result<String> {
     // Record the queue before declaring it, so that no crash leaves a queue that the cluster does not know of.
-    let queue = remember(worker, shovel, uri, feed).await?;
+    let queue = remember(worker, shovel, uri, feed, None).await?;
 
     let [preferred, fallback] = arguments(&shovel.source.queue_arguments);
     match source.apply(vec![durable_queue(&queue, preferred).into()]).await {
@@ -80,6 +112,11 @@ fn name(shovel: &Key, feed: &Feed, source_vhost: &str, cluster: Option<&str>) ->
     format!("shovel: {} {digest:016x}", &shovel.name[..shovel.name.floor_char_boundary(MAX_NAME)])
 }
 
+fn new_name(worker: &Worker, shovel: &Shovel, uri: &Uri, feed: &Feed) -> String {
+    let cluster = (!shovel.source.protocol.is_local(uri)).then(|| worker.cluster_name());
+    name(&worker.key, feed, &uri.vhost, cluster.as_deref())
+}
+
 /// The shovel as it was defined for a recorded queue, with only the source URIs that lead to that queue.
 pub fn shovel_of(worker: &Worker, record: &UpstreamQueue) -> Result<Shovel> {
     let mut shovel = Shovel::parse(&remembered::definition_of(worker, record)).map_err(Error::Definition)?;
@@ -91,11 +128,16 @@ pub fn shovel_of(worker: &Worker, record: &UpstreamQueue) -> Result<Shovel> {
     Ok(shovel)
 }
 
-/// Records the shovel's present queue, and its other queues as former ones. Returns the present queue's name, which
-/// stays the same when the cluster is renamed.
-async fn remember(worker: &Worker, shovel: &Shovel, uri: &Uri, feed: &Feed) -> Result<String> {
+/// The record of the queue that `feed` fills at the shovel's source. A former queue counts only if there is no other.
+fn present(
+    worker: &Worker,
+    shovel: &Shovel,
+    uri: &Uri,
+    feed: &Feed,
+    records: impl IntoIterator<Item = Stored<UpstreamQueue>>,
+) -> Option<Stored<UpstreamQueue>> {
     let source = &shovel.source;
-    let is_present = |record: &&Stored<UpstreamQueue>| {
+    let is_present = |record: &Stored<UpstreamQueue>| {
         let is_here = || {
             record.address == uri.to_string()
                 || shovel_of(worker, record)
@@ -106,13 +148,17 @@ async fn remember(worker: &Worker, shovel: &Shovel, uri: &Uri, feed: &Feed) -> R
             && record.source_vhost == uri.vhost
             && is_here()
     };
+    records.into_iter().filter(is_present).min_by_key(|record| record.is_former)
+}
+
+/// Records the shovel's present queue, and its other queues as former ones. Returns the present queue's name. A rename of
+/// the cluster changes it only if the shovel is `leaving` the queue that it has.
+async fn remember(worker: &Worker, shovel: &Shovel, uri: &Uri, feed: &Feed, leaving: Option<&str>) -> Result<String> {
     let records = remembered::records(worker);
-    let present = records.iter().find(is_present);
-    let cluster = (!source.protocol.is_local(uri)).then(|| worker.cluster_name());
-    let queue = match present {
-        Some(record) => record.queue.clone(),
-        None => name(&worker.key, feed, &uri.vhost, cluster.as_deref()),
-    };
+    let usable = Vec::from_iter(records.iter().filter(|record| Some(record.queue.as_str()) != leaving).cloned());
+    let found = present(worker, shovel, uri, feed, usable);
+    let present = found.as_ref();
+    let queue = present.map_or_else(|| new_name(worker, shovel, uri, feed), |record| record.queue.clone());
 
     let others = records.iter().filter(|record| !record.is_former && present.is_none_or(|own| own.id != record.id));
     let mut writes = Vec::from_iter(others.map(|record| remembered::as_former(record, worker.owner)));
