@@ -18,7 +18,7 @@ use crate::queues::hosts::fewest_nodes;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Federation tells clusters apart by their names, and those of the tests would all be named after the node `w1`.
+/// Some cases expect their clusters to have certain names, or the same one.
 fn setup(name: &str) -> Setup {
     Setup::new().http().shovels().line(&format!("cluster_name = {name}")).line("auth_failure_delay = 10")
 }
@@ -98,6 +98,12 @@ fn shovels_and_links_forward_messages() {
     let home = start_with_events("home", 3);
     suite(&home, describe(&start("peer", 1)), "shovels,federation,faults");
     assert!(home.iter().any(|node| node.log().contains("raising src-delete-after-duration")));
+}
+
+#[test]
+fn only_a_successor_gets_the_upstream_queues_of_a_cluster() {
+    let [home, peer] = [(); 2].map(|()| Setup::new().http().shovels().start(1));
+    suite(&home, describe(&peer), "names");
 }
 
 on_both_hosts!(transfer_and_cutover_lose_nothing);

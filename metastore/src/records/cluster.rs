@@ -18,9 +18,21 @@ const INTERNAL_CLUSTER_ID: &str = "internal_cluster_id";
 pub struct Cluster;
 
 impl Cluster {
-    /// The name that operators gave it.
+    /// The name that operators gave it, or that it has [generated](Self::generate_name).
     pub fn name(tree: &Tree) -> Result<Option<String>, Invalid> {
         Self::get(tree, CLUSTER_NAME)
+    }
+
+    /// The name of a new cluster that was given none. Sites that are installed alike have the same node names, so the
+    /// cluster's random `id` tells them apart.
+    pub fn generate_name(first_node: &str, id: u64) -> String {
+        format!("{first_node}-{:08x}", id as u32)
+    }
+
+    /// Whether a global parameter is a cluster name that nobody chose. All releases, and RabbitMQ, begin such a name with
+    /// that of a node. It must not be copied, since two clusters of one name would claim the same upstream queues.
+    pub fn is_generated_name(parameter: &str, value: &Value) -> bool {
+        parameter == CLUSTER_NAME && value.as_str().is_some_and(|name| name.contains('@'))
     }
 
     /// Sets the name.

@@ -86,7 +86,8 @@ impl Broker {
         }
 
         let id = records::Cluster::create_internal_id(&format!("{:016x}", self.cluster().id));
-        let name = self.config.cluster_name.clone().unwrap_or_else(|| self.cluster().initial_members[0].name.clone());
+        let generate = || records::Cluster::generate_name(&self.cluster().initial_members[0].name, self.cluster().id);
+        let name = self.config.cluster_name.clone().unwrap_or_else(generate);
         let founded = id.and(records::Cluster::set_name(&name));
 
         // Definitions that are imported at boot take the place of the default user and virtual host.

@@ -2,7 +2,7 @@
 //!
 //! The cluster gets that state just before the links are defined, and only for the links that the restore defines.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use warren_broker::extension::SHOVEL;
 
@@ -12,12 +12,14 @@ use crate::format::page::{Page, Position};
 #[derive(Default)]
 pub struct LinkState {
     positions: Vec<Position>,
+    link_names: BTreeMap<String, String>,
 }
 
 impl LinkState {
     /// Takes the state of links out of a page of records.
     pub fn take_from(&mut self, page: &mut Page) {
         self.positions.append(&mut page.positions);
+        self.link_names.append(&mut page.link_names);
     }
 
     /// The records for the links among these steps.
@@ -30,6 +32,13 @@ impl LinkState {
             .collect();
         self.positions.retain(|position| shovels.contains(&(position.vhost.as_str(), position.shovel.as_str())));
 
-        Page { positions: self.positions, ..Page::default() }
+        // A virtual host without links inherits no name, so that a later link claims no queue of the original's.
+        let cluster = steps.objects["original_cluster_name"].as_str();
+        let vhosts = parameters.iter().filter_map(|parameter| parameter["vhost"].as_str());
+        let link_names = vhosts.filter_map(|vhost| {
+            let name = self.link_names.get(vhost).map(String::as_str).or(cluster)?;
+            Some((vhost.to_owned(), name.to_owned()))
+        });
+        Page { link_names: link_names.collect(), positions: self.positions, ..Page::default() }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use warren_broker::Broker;
 use warren_broker::events::EventKind;
 use warren_broker::extension::SHOVEL;
-use warren_metastore::records::{Cluster, Parameter};
+use warren_metastore::records::{Cluster, LinkName, Parameter};
 use warren_proto::ids::Reference;
 
 use crate::Settings;
@@ -77,6 +77,11 @@ pub struct Worker {
 impl Worker {
     pub fn cluster_name(&self) -> String {
         Cluster::name(&self.broker.metadata().tree()).ok().flatten().unwrap_or_default()
+    }
+
+    /// The cluster name in the names of the worker's upstream queues.
+    pub fn link_name(&self) -> String {
+        LinkName::of(&self.broker.metadata().tree(), &self.key.vhost)
     }
 
     /// How long the ends of a pump may take to close.

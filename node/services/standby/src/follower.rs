@@ -20,6 +20,7 @@ use crate::checkpoint::{Checkpoint, CheckpointState, Deleted};
 use crate::error::{Error, Result};
 use crate::follow::has_own_data;
 use crate::link::{Remote, Urls};
+use crate::link_names::LinkNames;
 use crate::metadata::{Image, Plan};
 use crate::origin::Shared;
 use crate::protocol::{Call, ReadMetadata, Reading, Scope};
@@ -57,7 +58,8 @@ struct Follower<'a> {
     primary_vhosts: Vec<String>,
     /// The primary's own virtual hosts, which are followed only by name.
     withheld_vhosts: Vec<String>,
-    /// What the primary has sent for those two lists.
+    link_names: Option<LinkNames>,
+    /// What the primary has sent for those two lists and the link names.
     vhosts_digest: Option<u64>,
     checkpoint: Option<Checkpoint>,
     /// The time of the last checkpoint that was reached. It may not be stored yet.
@@ -86,6 +88,7 @@ pub async fn run(broker: &Arc<Broker>, began: &Standby) -> Result {
         image: Image::new(began.clock_offset_ms),
         primary_vhosts: began.other_vhosts.clone(),
         withheld_vhosts: Vec::new(),
+        link_names: None,
         vhosts_digest: None,
         checkpoint: None,
         complete_ms: 0,
@@ -178,6 +181,7 @@ impl Follower<'_> {
         if reading.vhosts_digest.is_none() || reading.vhosts_digest != self.vhosts_digest {
             self.primary_vhosts = reading.vhosts;
             self.withheld_vhosts = reading.own_vhosts;
+            self.link_names = reading.link_names;
             self.vhosts_digest = reading.vhosts_digest;
         }
         copied?;
@@ -185,6 +189,9 @@ impl Follower<'_> {
         let outflows = awaited.iter().map(|group| (GroupId(*group), reading.outflows.get(group).cloned())).collect();
         let deleted = Deleted { outflows, received_ms };
         self.claim_new_vhosts(&standby).await?;
+        if let Some(names) = &self.link_names {
+            names.inherit(self.broker, self.began).by(COPYING_USER).await?;
+        }
         self.advance_checkpoint(&deleted).by(COPYING_USER).await?;
         let Plan { deferred, obsolete, .. } = self.apply().by(COPYING_USER).await?;
         let revision = self.broker.metadata().projections().load().applied();

@@ -19,6 +19,7 @@ mod follow;
 mod follower;
 mod heartbeat;
 mod link;
+mod link_names;
 mod metadata;
 mod origin;
 mod primary;

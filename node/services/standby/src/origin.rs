@@ -7,15 +7,17 @@
 use warren_broker::definitions::boot::{APPLIED, SKIPPED};
 use warren_broker::definitions::export::IMPORTED_HASH;
 use warren_metastore::projections::View;
-use warren_metastore::records::{Claim, GlobalParameter, Standby, StandbyOrigin, User};
+use warren_metastore::records::{Claim, GlobalParameter, LinkName, Standby, StandbyOrigin, User};
 use warren_metastore::tree::{Node, Tree};
 
 use crate::error::Result;
 use crate::metadata::vhost_names;
 
-/// Global parameters that describe one cluster.
-pub const CLUSTER_PARAMETERS: [&str; 6] =
-    ["cluster_name", "cluster_tags", "internal_cluster_id", IMPORTED_HASH, APPLIED, SKIPPED];
+/// Whether a global parameter describes one cluster.
+pub fn is_cluster_parameter(name: &str) -> bool {
+    ["cluster_name", "cluster_tags", "internal_cluster_id", IMPORTED_HASH, APPLIED, SKIPPED].contains(&name)
+        || LinkName::is_parameter(name)
+}
 
 /// The record for a standby whose claims are about to end.
 pub fn at_promotion(view: &View, standby: &Standby) -> Result<StandbyOrigin> {
@@ -26,7 +28,8 @@ pub fn at_promotion(view: &View, standby: &Standby) -> Result<StandbyOrigin> {
         names
     };
     let users = User::list(tree)?.iter().map(|user| user.name.to_string()).collect();
-    let parameters = GlobalParameter::list(tree)?.into_iter().map(|(name, _)| name).collect();
+    let parameters = GlobalParameter::list(tree)?.into_iter().map(|(name, _)| name);
+    let parameters = parameters.filter(|name| !LinkName::is_parameter(name)).collect();
 
     Ok(StandbyOrigin {
         cluster: standby.cluster,
@@ -65,7 +68,7 @@ impl Shared {
     pub fn contains(&self, tree: &Tree, object: Claim<'_>) -> bool {
         let is_old = |node: &Node| node.properties().create_revision.0 <= self.until_revision;
         self.until_revision > 0
-            && !matches!(object, Claim::GlobalParameter(name) if CLUSTER_PARAMETERS.contains(&name))
+            && !matches!(object, Claim::GlobalParameter(name) if is_cluster_parameter(name))
             && tree.node(&object.object()).is_some_and(is_old)
             && !self.origin.is_own(tree, object)
     }

@@ -8,6 +8,8 @@ use warren_metastore::legacy::Row;
 use warren_metastore::records::{StandbyRole, Switchover};
 use warren_queue_host::standby::Outflow;
 
+use crate::link_names::LinkNames;
+
 /// Rises with a release whose records an older standby would misread. A standby reads those of all earlier versions.
 pub const VERSION: u32 = 1;
 
@@ -169,12 +171,15 @@ pub struct Reading {
     /// The reading since which the rows have changed, if not [`ReadMetadata::since`].
     #[prost(uint64, optional, tag = "9")]
     pub base: Option<u64>,
-    /// Stands for the two lists of virtual hosts. They are left out if the request had the same.
+    /// Stands for the two lists of virtual hosts and the link names. They are left out if the request had the same.
     #[prost(fixed64, optional, tag = "10")]
     pub vhosts_digest: Option<u64>,
     /// Letters may be in a queue that these records no longer have.
     #[prost(bool, tag = "15")]
     pub is_draining: bool,
+    /// A primary before 0.11 sends none.
+    #[prost(message, optional, tag = "16")]
+    pub link_names: Option<LinkNames>,
     /// Durable queues in these records cannot be copied yet, but are [about to be](crate::coverage).
     #[prost(bool, tag = "16")]
     pub is_converting: bool,

@@ -33,7 +33,7 @@ pub(super) const FORMATION: &[Key] = &[
     )
     .boolean(|s| &mut s.peer.accept_previous_secret)
     .shown_parsed(),
-    key("cluster_name", "", "the cluster's name")
+    key("cluster_name", "", "a new cluster's name; by default its first node's, with a random suffix")
         .parsed(|d, _, v| set(&mut d.settings.cluster.name, Ok(Some(v.to_owned()))))
         .shown(|s| json!(s.cluster.name)),
     key("cluster_tags.*", "", "labels in `cluster_status`; the node that started last sets them")

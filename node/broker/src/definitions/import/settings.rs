@@ -112,7 +112,7 @@ impl Run<'_> {
 
     fn global_parameter(&self, of: &document::GlobalParameter) -> Prepared {
         name(&of.name)?;
-        if of.name == CLUSTER_ID {
+        if of.name == CLUSTER_ID || records::Cluster::is_generated_name(&of.name, &of.value) {
             return Ok(None);
         }
         if of.name == "cluster_name" && !of.value.is_string() {

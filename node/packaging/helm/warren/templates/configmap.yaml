@@ -17,7 +17,6 @@ data:
   enabled_plugins: |
     [{{ concat (list "rabbitmq_management" "rabbitmq_prometheus") .Values.plugins | uniq | join "," }}].
   rabbitmq.conf: |
-    cluster_name = {{ include "warren.name" . }}
     cluster_formation.peer_discovery_backend = k8s
     cluster_formation.k8s.min_pods = {{ div .Values.replicas 2 | add1 }}
     cluster_formation.target_cluster_size_hint = {{ .Values.replicas }}

@@ -1,5 +1,7 @@
 //! The page: the unit in which messages travel between a tool and a node, and in which a backup stores them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use warren_metastore::records::{MqttSession, ShovelPosition};
 use warren_proto::message::Message;
@@ -34,6 +36,10 @@ pub struct Page {
     pub retained: Vec<Retained>,
     #[prost(message, repeated, tag = "7")]
     pub positions: Vec<Position>,
+    /// The [link names](warren_metastore::records::LinkName) of virtual hosts. A backup has those that are not the name
+    /// of its cluster.
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub link_names: BTreeMap<String, String>,
 }
 
 /// A queue's message. Times are by the wall clock, in ms since 1970, since each cluster has a time of its own.

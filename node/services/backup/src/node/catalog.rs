@@ -11,7 +11,7 @@ use warren_broker::moves::queue_config;
 use warren_broker::{Broker, clock};
 use warren_management::{Error as NodeError, Result};
 use warren_metastore::projections::{QueueTarget, View};
-use warren_metastore::records::{MqttRetained, MqttSession, Parameter, QueueKind, ShovelPosition};
+use warren_metastore::records::{LinkName, MqttRetained, MqttSession, Parameter, QueueKind, ShovelPosition};
 use warren_metastore::tree::Tree;
 
 use super::destinations::Destinations;
@@ -124,6 +124,10 @@ fn records(view: &View, send: &dyn Fn(Page)) {
         for position in positions(view.tree(), &vhost.name) {
             make_room(&mut page, position.encoded_len());
             page.positions.push(position);
+        }
+        if let Some(name) = LinkName::inherited(view.tree(), &vhost.name) {
+            make_room(&mut page, vhost.name.len() + name.len());
+            page.link_names.insert(vhost.name.to_string(), name);
         }
     }
     send(page);

@@ -1,18 +1,23 @@
 //! The steps of a restore that read or change only the metadata.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use prost::Message as _;
 use serde_json::Value;
 use warren_broker::access::Principal;
 use warren_broker::definitions::Document;
 use warren_broker::definitions::queue_arguments::with_former_sets;
+use warren_broker::feature_flags::Release;
 use warren_broker::metadata::batch::{Item, MANY, write_all};
 use warren_broker::node::QUEUE_TIMEOUT;
 use warren_broker::operations::{Context, QueueSpec};
 use warren_broker::{clock, field_json};
 use warren_management::{Error as NodeError, Result, definitions};
 use warren_metastore::machine::Write;
-use warren_metastore::records::{Hold, MqttRetained, MqttSession, QueueKind, RestoreProgress, User};
+use warren_metastore::records::{
+    Hold, LinkName, MqttRetained, MqttSession, QueueKind, RestoreProgress, UpstreamQueue, User,
+};
 use warren_proto::message::Message;
 
 use super::Node;
@@ -187,7 +192,23 @@ impl Node {
                 writes.push((record.restore(&vhost, &shovel), record.encoded_len()));
             }
         }
+        let mut link_names = page.link_names;
+        link_names.retain(|vhost, _| is_wanted(vhost));
+        writes.extend(self.inherit(&link_names));
         self.write(writes).await
+    }
+
+    /// The writes that give virtual hosts these link names. One whose links have upstream queues already keeps its name.
+    fn inherit(&self, link_names: &BTreeMap<String, String>) -> Vec<(Write, usize)> {
+        if link_names.is_empty() || !self.broker.feature_flags().has(Release::V0_11) {
+            return Vec::new();
+        }
+
+        let view = self.broker.metadata().projections().load();
+        let linked: BTreeSet<String> =
+            UpstreamQueue::all(&view).into_iter().map(|stored| stored.record.vhost).collect();
+        let unlinked = link_names.iter().filter(|(vhost, _)| !linked.contains(*vhost));
+        unlinked.filter_map(|(vhost, name)| Some((LinkName::inherit(view.tree(), vhost, name)?, name.len()))).collect()
     }
 
     /// Applies writes in batches. Each write comes with the size of its record.

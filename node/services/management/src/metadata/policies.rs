@@ -7,7 +7,7 @@ use warren_broker::definitions::boot::{APPLIED, SKIPPED};
 use warren_broker::definitions::export::IMPORTED_HASH;
 use warren_broker::operations::policy::OPERATOR_POLICY;
 use warren_broker::policy::Kind;
-use warren_metastore::records::{GlobalParameter, OperatorPolicy, Parameter, Policy};
+use warren_metastore::records::{GlobalParameter, LinkName, OperatorPolicy, Parameter, Policy};
 
 use crate::{Code, Error, Result};
 
@@ -93,10 +93,11 @@ pub fn parameters(broker: &Broker, vhost: &str) -> Result<Vec<ParameterInfo>> {
     Ok(parameters)
 }
 
-/// The parameters of the cluster, except the records of imported definitions.
+/// The parameters of the cluster, except the records of imported definitions and inherited names.
 pub fn global_parameters(broker: &Broker) -> Result<Vec<GlobalParameterInfo>> {
     let all = GlobalParameter::list(&broker.metadata().tree())?;
-    let visible = all.into_iter().filter(|(name, _)| ![IMPORTED_HASH, APPLIED, SKIPPED].contains(&name.as_str()));
+    let is_hidden = |name: &str| [IMPORTED_HASH, APPLIED, SKIPPED].contains(&name) || LinkName::is_parameter(name);
+    let visible = all.into_iter().filter(|(name, _)| !is_hidden(name));
     Ok(visible
         .map(|(name, stored)| GlobalParameterInfo {
             name,

@@ -47,7 +47,7 @@ pub async fn run(worker: &Worker, upstream: &Upstream, pumps: &mut Pumps) -> Res
     }
 
     // Look for another cluster's link first. This link would replace its bindings, and later retire its queue.
-    let queue = queue_name(&worker.key, &hop.downstream.cluster, &uri);
+    let queue = queue_name(&worker.key, &worker.link_name(), &uri);
     if must_be_alone(worker, &uri, &queue, upstream) {
         sharing::await_unused(worker, &mut *source, &queue).await?;
     }
@@ -204,7 +204,7 @@ pub fn internal_exchanges(queue: &str) -> [String; 2] {
     ["A", "B"].map(|suffix| format!("{queue} {suffix}"))
 }
 
-/// The name of a link's queue at the upstream, while this cluster is called `cluster`.
+/// The name of a link's queue at the upstream, while its [link name](Worker::link_name) is `cluster`.
 pub(super) fn queue_name(key: &Key, cluster: &str, uri: &Uri) -> String {
     let mut name = format!("federation: {} -> {cluster}", key.source);
     if uri.vhost != key.vhost {

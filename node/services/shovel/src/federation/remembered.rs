@@ -72,7 +72,7 @@ pub fn other_links(worker: &Worker) -> Vec<Arc<Job>> {
 
 /// Whether one of these links uses `queue` at one of these addresses. Two upstreams with one URI share their queue.
 pub fn is_used_by(worker: &Worker, links: &[Arc<Job>], queue: &str, uris: &[Uri]) -> bool {
-    let cluster = worker.cluster_name();
+    let cluster = worker.link_name();
     links.iter().any(|link| {
         let own = Upstream::parse(&link.definition, &link.key.vhost).map(|upstream| upstream.uris).unwrap_or_default();
         own.iter().any(|uri| has_address(uris, uri) && queue_name(&link.key, &cluster, uri) == queue)

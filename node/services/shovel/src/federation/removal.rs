@@ -19,7 +19,7 @@ pub async fn clean_up(worker: &Worker, upstream: &Upstream) -> Result {
     }
 
     let (mut end, uri) = end::connect(worker, Protocol::Amqp091, &upstream.uris).await?;
-    let queue = queue_name(&worker.key, &worker.cluster_name(), &uri);
+    let queue = queue_name(&worker.key, &worker.link_name(), &uri);
     if end.apply(vec![check_queue(&queue)]).await?.consumer_count == 0 {
         end.apply(vec![delete_queue(&queue)]).await?;
     }

@@ -102,7 +102,7 @@ fn arguments(written: &FieldTable) -> [FieldTable; 2] {
     })
 }
 
-/// The name of a new queue. `cluster` is this cluster's name if the source is another broker, which shovels of the same
+/// The name of a new queue. `cluster` is the link name if the source is another broker, which shovels of the same
 /// name in other clusters may read too. A local queue's name has neither that nor, if possible, the virtual host. So the
 /// shovel finds its queue in a promoted standby or a restored backup, which lack the record.
 fn name(shovel: &Key, feed: &Feed, source_vhost: &str, cluster: Option<&str>) -> String {
@@ -113,7 +113,7 @@ fn name(shovel: &Key, feed: &Feed, source_vhost: &str, cluster: Option<&str>) ->
 }
 
 fn new_name(worker: &Worker, shovel: &Shovel, uri: &Uri, feed: &Feed) -> String {
-    let cluster = (!shovel.source.protocol.is_local(uri)).then(|| worker.cluster_name());
+    let cluster = (!shovel.source.protocol.is_local(uri)).then(|| worker.link_name());
     name(&worker.key, feed, &uri.vhost, cluster.as_deref())
 }
 

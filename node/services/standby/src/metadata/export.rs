@@ -22,7 +22,8 @@ use warren_metastore::tree::{Component, Node, Payload, Tree};
 use super::translate::decrypted;
 use crate::coverage;
 use crate::error::{Error, Result};
-use crate::origin::{self, CLUSTER_PARAMETERS};
+use crate::link_names::LinkNames;
+use crate::origin::{self, is_cluster_parameter};
 use crate::protocol::{ReadMetadata, Reading, Scope};
 
 /// Versions of the tree that are kept, for all standbys together. They share all that has not changed.
@@ -75,16 +76,22 @@ pub async fn export(broker: &Broker, request: ReadMetadata, caller: u64) -> Resu
         own_vhosts,
         copied_revision: origin::copied_revision(&origin, caller),
         now_ms: clock::now_ms(),
+        link_names: Some(LinkNames::of(view.tree(), &all_vhosts)?),
         ..Reading::default()
     };
     reading.base = base.as_ref().map(|(revision, _)| *revision);
 
-    let lists =
-        Reading { vhosts: reading.vhosts.clone(), own_vhosts: reading.own_vhosts.clone(), ..Reading::default() };
+    let lists = Reading {
+        vhosts: reading.vhosts.clone(),
+        own_vhosts: reading.own_vhosts.clone(),
+        link_names: reading.link_names.clone(),
+        ..Reading::default()
+    };
     reading.vhosts_digest = Some(XxHash64::oneshot(0, &lists.encode_to_vec()));
     if reading.vhosts_digest == request.vhosts_digest {
         reading.vhosts.clear();
         reading.own_vhosts.clear();
+        reading.link_names = None;
     }
 
     let followed = if request.scope.all { &all_vhosts } else { &request.scope.vhosts };
@@ -137,7 +144,7 @@ fn is_in_scope(path: &[Component], scope: &Scope) -> bool {
     match Claim::covering(path) {
         Some(Claim::Vhost(name)) => scope.all || scope.vhosts.iter().any(|vhost| vhost == name),
         Some(Claim::User(_)) => true,
-        Some(Claim::GlobalParameter(name)) => !CLUSTER_PARAMETERS.contains(&name),
+        Some(Claim::GlobalParameter(name)) => !is_cluster_parameter(name),
         None => false,
     }
 }

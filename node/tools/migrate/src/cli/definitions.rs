@@ -124,8 +124,7 @@ impl DiffOptions {
         let mut source = self.transform.apply(source, &mut Report::default())?;
         take_cluster_id(&mut source);
         let mut found = sync::export(target)?;
-        // Compare the cluster name only if the source exports one. Warren always does, but RabbitMQ only if the name
-        // was set.
+        // Compare the cluster name only if somebody has chosen one for the source.
         let name = Key::named(Kind::GlobalParameter, "cluster_name");
         found.retain(|key, _| self.transform.includes(key) && (*key != name || source.contains_key(key)));
         let mut differences = 0;

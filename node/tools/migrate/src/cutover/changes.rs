@@ -157,11 +157,13 @@ impl Cutover<'_, '_> {
         let before: BTreeMap<Key, Digests> = std::mem::take(&mut self.state.agreed).into_iter().collect();
 
         let vhosts: BTreeSet<&str> = self.state.vhosts.values().map(String::as_str).collect();
+        let name = Key::named(Kind::GlobalParameter, "cluster_name");
         let takes_part = |key: &&Key| {
             // If only some virtual hosts move, the target's other users and global parameters are not this cutover's.
+            // Nor is its name, unless the source has one that somebody chose.
             let is_selected = match vhost_of(key) {
                 Some(vhost) => vhosts.contains(vhost.as_str()),
-                None => self.choices.vhosts.is_empty() || source.contains_key(*key),
+                None => (self.choices.vhosts.is_empty() && **key != name) || source.contains_key(*key),
             };
             is_setting(key) && self.choices.transform.includes(key) && is_selected
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use warren_metastore::records::Cluster;
 
 use super::mirroring::{self, MirroredTo};
 use super::{Definitions, Key, Kind};
@@ -38,7 +39,7 @@ pub struct Transform {
 
 impl Transform {
     pub fn apply(&self, mut definitions: Definitions, report: &mut Report) -> Result<Definitions> {
-        definitions.retain(|key, _| self.includes(key));
+        definitions.retain(|key, body| self.includes(key) && !is_generated_name(key, body));
         if !self.rename_vhost.is_empty() {
             self.check_renames(&definitions, report)?;
             definitions = definitions.into_iter().map(|(key, body)| (self.rename(key), body)).collect();
@@ -108,6 +109,12 @@ impl Transform {
         }
         Ok(())
     }
+}
+
+/// Whether the object is a cluster name that nobody chose.
+pub fn is_generated_name(key: &Key, body: &Value) -> bool {
+    key.kind == Kind::GlobalParameter
+        && Cluster::is_generated_name(key.fields()["name"].as_str().unwrap_or_default(), &body["value"])
 }
 
 /// Removes bindings to missing queues. RabbitMQ exports the bindings of exclusive queues without the queues.

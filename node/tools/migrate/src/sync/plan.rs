@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::definitions::{Definitions, Key, Kind, diff, password_hash};
+use crate::definitions::{Definitions, Key, Kind, diff, is_generated_name, password_hash};
 use crate::error::{Error, Result};
 use crate::report::Report;
 
@@ -75,9 +75,7 @@ fn is_factory_default(key: &Key, body: &Value) -> bool {
         (Kind::Permission, _) => {
             key.with(body) == json!({"vhost": "/", "user": "guest", "configure": ".*", "write": ".*", "read": ".*"})
         }
-        // A cluster is named after its first node.
-        (Kind::GlobalParameter, Some("cluster_name")) => body["value"].as_str().is_some_and(|name| name.contains('@')),
-        _ => false,
+        _ => is_generated_name(key, body),
     }
 }
 

@@ -106,3 +106,12 @@ fn compatibility_with_4_2_is_recommended_for_a_source_before_4_3() {
         assert_eq!(output.err.contains("rabbitmq_compatibility = 4.2"), expected, "{source}");
     }
 }
+
+#[test]
+fn only_a_cluster_name_that_somebody_chose_is_copied() {
+    for (name, is_copied) in [("shop", true), ("rabbit@east", false), ("rabbit@east-5f0c1e7a", false)] {
+        let source = json!({"global_parameters": [{"name": "cluster_name", "value": name}]});
+        let copied = transform(&source, "").definitions();
+        assert_eq!(copied.keys().any(|key| key.kind == Kind::GlobalParameter), is_copied, "{name}");
+    }
+}

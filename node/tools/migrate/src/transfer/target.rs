@@ -33,8 +33,8 @@ impl Transfer<'_, '_> {
         }
     }
 
-    /// Whether the target is the source cluster itself. Equal cluster names are not proof, because a migration copies
-    /// the name, so the source must also list a probe queue that is declared in the target.
+    /// Whether the target is the source cluster itself. Equal cluster names are not proof, because a migration may
+    /// copy the name, so the source must also list a probe queue that is declared in the target.
     fn is_source(&self, target: &mut Amqp, vhost: &str) -> Result<bool> {
         let name = target.server_property(vhost, "cluster_name")?;
         if self.api.get("cluster-name")?["name"].as_str() != name.as_ref().and_then(FieldValue::as_str) {
