@@ -25,6 +25,7 @@ use crate::amqp091::{FieldValue, PropertiesRef, Property, TableRef};
 use head::{DEAD_LETTERED, Fields, HIDES_BCC, Layout, PROTOCOL_AMQP10, PROTOCOL_AMQP091};
 
 pub use amqp10::CC_ANNOTATION;
+pub use convert::{EXPIRY_HEADER, SUBJECT_HEADER};
 pub use expiration::{InvalidExpiration, MAX_EXPIRATION_MS, parse_expiration};
 pub use head::{Format, head_is_transient};
 pub use keys::{KeysHeader, KeysNotArray, keys_in};

@@ -150,6 +150,14 @@ def further_header(member: Member) -> bool:
 
 
 @member_rule("Headers across protocols")
+def property_of_amqp10(member: Member) -> bool:
+    """A message that has no other headers lacks the whole table in RabbitMQ."""
+    names = {"x-amqp10-subject", "x-amqp10-absolute-expiry-time"}
+    is_table = member.is_at("headers|UserProperty") and isinstance(member.warren, dict) and set() < member.warren.keys() <= names
+    return (is_table or member.is_at("|".join(names))) and member.rabbitmq == ABSENT
+
+
+@member_rule("Headers across protocols")
 def further_header_from_a_stream(member: Member) -> bool:
     return member.is_delivered_by_a_stream(r"\.(x-opt-deaths|x-reply-to-topic|headers\.[hi]|cluster_id)") and member.rabbitmq == ABSENT
 

@@ -88,6 +88,18 @@ def test_amqp10_at_both_ends(home: Site, peer: Site) -> None:
     assert (got.annotations["x-opt-own"], got.annotations["x-opt-shovel-name"]) == (7, "s")
 
 
+def test_the_subject_and_the_expiry_time_outlast_amqp091(home: Site, peer: Site) -> None:
+    home.shovel("out", src_queue="a", dest_uri=peer.uri, dest_queue="b")
+    home.shovel("back", src_uri=peer.uri, src_queue="b", dest_queue="c")
+    for name in ["out", "back"]:
+        home.shovel_status(name, state="running")
+    client = BlockingConnection(home.address, virtual_host=f"vhost:{home.vhost}", timeout=60)
+    client.create_sender("/queues/a").send(proton.Message("text", durable=True, subject="order", expiry_time=4_000_000_000.125))
+    got = client.create_receiver("/queues/c").receive()
+    client.close()
+    assert (got.body, got.subject, got.expiry_time) == ("text", "order", 4_000_000_000.125)
+
+
 def test_an_exchange_as_the_source(home: Site, peer: Site) -> None:
     peer.queue("q")
     peer.channel.queue_bind("q", "amq.topic", "#")

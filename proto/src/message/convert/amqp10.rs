@@ -6,7 +6,8 @@ use bytes::BytesMut;
 use uuid::Uuid;
 
 use super::{
-    BASIC_PREFIX, CLUSTER_ANNOTATION, ENCODED_BODY, EXCHANGE, HEADERS_ANNOTATION, ROUTING_KEY, TYPE_ANNOTATION,
+    BASIC_PREFIX, CLUSTER_ANNOTATION, ENCODED_BODY, EXCHANGE, EXPIRY_HEADER, HEADERS_ANNOTATION, ROUTING_KEY,
+    SUBJECT_HEADER, TYPE_ANNOTATION,
 };
 use crate::amqp10::{
     Binary, Encode, Encoded, Header, MapWriter, Properties, Sections, Symbol, Value, address, descriptor, write_array,
@@ -50,7 +51,7 @@ impl Message {
             return out.extend_from_slice(sections.bare);
         }
         let properties = self.properties();
-        write_properties(self, &properties, out);
+        write_properties(self, &properties, &headers, out);
         write_application_properties(&headers, out);
         if properties.text(Property::Type) != Some(ENCODED_BODY) || Sections::check_body(self.body()).is_err() {
             Sections::begin_data(out, self.body_size());
@@ -89,6 +90,10 @@ impl Message {
             map.entry(Symbol(RECEIVED_ANNOTATION), Value::Timestamp(ms));
             written.insert(RECEIVED_ANNOTATION);
         }
+        // These headers become properties.
+        written.extend(subject(headers).map(|_| SUBJECT_HEADER));
+        written.extend(expiry_time(headers).map(|_| EXPIRY_HEADER));
+
         let is_address = |name: &str| name == EXCHANGE || name == ROUTING_KEY;
         for (name, value) in own.iter().chain(cc).chain(headers.iter()) {
             let deaths = value.as_array().filter(|_| name == "x-death" && self.is_dead_lettered());
@@ -190,7 +195,15 @@ fn string_or_binary(bytes: &[u8]) -> Value<'_> {
     if std::str::from_utf8(bytes).is_ok() { Value::String(bytes) } else { Value::Binary(bytes) }
 }
 
-fn write_properties(message: &Message, from: &PropertiesRef<'_>, out: &mut BytesMut) {
+fn subject(headers: &FieldTable) -> Option<&str> {
+    headers.get(SUBJECT_HEADER)?.as_str()
+}
+
+fn expiry_time(headers: &FieldTable) -> Option<i64> {
+    if let FieldValue::I64(ms) = headers.get(EXPIRY_HEADER)? { Some(*ms) } else { None }
+}
+
+fn write_properties(message: &Message, from: &PropertiesRef<'_>, headers: &FieldTable, out: &mut BytesMut) {
     // Convert these properties to text even if they are not valid UTF-8, because AMQP 1.0 does not allow binary values
     // for them.
     let [content_type, content_encoding, app_id, reply_to] =
@@ -211,10 +224,12 @@ fn write_properties(message: &Message, from: &PropertiesRef<'_>, out: &mut Bytes
     let properties = Properties {
         message_id: id(Property::MessageId),
         user_id: from.bytes(Property::UserId).map(Binary),
+        subject: string(subject(headers)),
         reply_to: string(reply_to.as_deref()),
         correlation_id,
         content_type: symbol(content_type.as_deref()),
         content_encoding: symbol(content_encoding.as_deref()),
+        absolute_expiry_time: expiry_time(headers).map_or(Value::Null, Value::Timestamp),
         creation_time: from.timestamp().map_or(Value::Null, Value::from_seconds),
         group_id: string(app_id.as_deref()),
         ..Properties::default()

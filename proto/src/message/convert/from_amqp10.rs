@@ -6,7 +6,8 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::{
-    BASIC_PREFIX, CLUSTER_ANNOTATION, ENCODED_BODY, EXCHANGE, HEADERS_ANNOTATION, ROUTING_KEY, TYPE_ANNOTATION,
+    BASIC_PREFIX, CLUSTER_ANNOTATION, ENCODED_BODY, EXCHANGE, EXPIRY_HEADER, HEADERS_ANNOTATION, ROUTING_KEY,
+    SUBJECT_HEADER, TYPE_ANNOTATION,
 };
 use crate::amqp10::address::Address;
 use crate::amqp10::{Sections, Value};
@@ -51,6 +52,14 @@ fn urn(id: [u8; 16]) -> String {
 fn properties(sections: &Sections<'_>) -> Properties {
     let from = sections.properties();
     let mut headers = headers(sections);
+    // These properties have no counterpart. As headers they outlast a shovel or link that speaks AMQP 0-9-1.
+    if let Some(subject) = from.subject.as_str() {
+        headers.set(SUBJECT_HEADER, subject);
+    }
+    if let Value::Timestamp(ms) = from.absolute_expiry_time {
+        headers.set(EXPIRY_HEADER, ms);
+    }
+
     let text = |value: Value<'_>| short(value.as_str()?);
     let mut id = |value, header| match value {
         Value::Ulong(number) => short(&number.to_string()),

@@ -21,3 +21,8 @@ const BASIC_PREFIX: &str = "x-basic-";
 /// The AMQP 1.0 annotations with a message's address.
 const EXCHANGE: &str = "x-exchange";
 const ROUTING_KEY: &str = "x-routing-key";
+/// The AMQP 0-9-1 header for the AMQP 1.0 property `subject`.
+pub const SUBJECT_HEADER: &str = "x-amqp10-subject";
+/// The AMQP 0-9-1 header for the AMQP 1.0 property `absolute-expiry-time`, in ms since 1970. A timestamp of AMQP 0-9-1
+/// has only seconds.
+pub const EXPIRY_HEADER: &str = "x-amqp10-absolute-expiry-time";

@@ -61,6 +61,20 @@ fn a_stream_returns_every_header_but_bcc() {
 }
 
 #[test]
+fn the_subject_and_the_expiry_time_pass_through_amqp_0_9_1() {
+    let headers =
+        FieldTable::new().with(super::SUBJECT_HEADER, "order").with(super::EXPIRY_HEADER, 1_700_000_000_123_i64);
+    let record = record_of(&published(headers.clone()));
+    let sections = Sections::parse(&record).unwrap();
+    assert_eq!(sections.properties().subject, Value::String(b"order"));
+    assert_eq!(sections.properties().absolute_expiry_time, Value::Timestamp(1_700_000_000_123));
+    assert!(headers.iter().all(|(name, _)| sections.annotations.get(name).is_none()));
+
+    let back = read(&record).into_amqp091().headers().unwrap().to_table().unwrap();
+    assert!(headers.iter().all(|(name, value)| back.get(name) == Some(value)), "{back:?}");
+}
+
+#[test]
 fn plain_headers_need_no_annotation() {
     let record = record_of(&published(FieldTable::new().with("n", 1_i64).with("x-list", keys("a"))));
     assert_eq!(Sections::parse(&record).unwrap().annotations.get("x-basic-headers"), None);

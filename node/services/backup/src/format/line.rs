@@ -13,7 +13,7 @@ use serde_json::Value;
 use warren_broker::moves::is_deliverable;
 use warren_management::messages::properties;
 use warren_proto::amqp091::PropertiesRef;
-use warren_proto::message::{DeliveryCounts, Format, Message, Record, parse_expiration};
+use warren_proto::message::{DeliveryCounts, EXPIRY_HEADER, Format, Message, Record, SUBJECT_HEADER, parse_expiration};
 use warren_proto::stream::{Chunk, Entry};
 
 use super::page::{Item, State};
@@ -219,7 +219,10 @@ impl Line {
             return Err(LineError::Head);
         }
         let shown = stored.map(|stored| Line::showing(&stored.into_amqp091())).unwrap_or_default();
-        let properties = shown.properties.unwrap_or_default();
+        let mut properties = shown.properties.unwrap_or_default();
+        if let Some(given) = &self.properties {
+            omit_newer_headers(&mut properties, given);
+        }
         let changes = [
             ("exchange", self.exchange.is_some() && self.exchange != shown.exchange),
             ("routing_key", self.routing_key.is_some() && self.routing_key != shown.routing_key),
@@ -279,6 +282,19 @@ fn decode(field: &'static str, text: &str) -> Result<Vec<u8>, LineError> {
     // Some encoders wrap lines.
     let unwrapped = |_| BASE64_STANDARD.decode(text.replace(['\r', '\n'], ""));
     BASE64_STANDARD.decode(text).or_else(unwrapped).map_err(|_| LineError::Base64(field))
+}
+
+/// Removes the headers from `shown` that a line of a release before 0.11 lacks, if the `given` properties lack them.
+fn omit_newer_headers(shown: &mut Value, given: &Value) {
+    let Some(properties) = shown.as_object_mut() else { return };
+    let Some(Value::Object(headers)) = properties.get_mut("headers") else { return };
+    let count = headers.len();
+    headers.retain(|name, _| {
+        ![SUBJECT_HEADER, EXPIRY_HEADER].contains(&name.as_str()) || given["headers"].get(name).is_some()
+    });
+    if headers.is_empty() && count > 0 {
+        properties.remove("headers");
+    }
 }
 
 /// Compares JSON values, allowing for the rounding of tools such as jq, which convert all numbers to doubles.

@@ -41,6 +41,22 @@ fn a_change_beside_the_head_is_refused_rather_than_ignored() {
 }
 
 #[test]
+fn a_line_from_before_the_subject_became_a_header_is_read() {
+    let entry = b"\0\0\0\x12\0\x53\x73\xc0\x07\x04\x40\x40\x40\xa1\x01s\0\x53\x75\xa0\x01b";
+    let item = Item { content: Bytes::from_static(entry), offset: Some(0), ..Item::default() };
+    let mut line = json!(Line::of(&item));
+    let headers = line["properties"]["headers"].as_object_mut().unwrap();
+    assert_eq!(headers.remove("x-amqp10-subject"), Some(json!("s")));
+    if headers.is_empty() {
+        line["properties"].as_object_mut().unwrap().remove("headers");
+    }
+    assert_eq!(parse(&line.to_string()).unwrap().content, item.content);
+
+    line["properties"]["headers"]["x-amqp10-subject"] = json!("edited");
+    assert!(matches!(parse(&line.to_string()), Err(LineError::Changed("properties"))));
+}
+
+#[test]
 fn a_file_from_windows_gives_the_same_message() {
     assert_eq!(parse("\u{feff}\r\n {\"payload\": \"ä\"} \r\n").unwrap(), parse(r#"{"payload":"\u00e4"}"#).unwrap());
 }
