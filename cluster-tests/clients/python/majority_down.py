@@ -53,10 +53,7 @@ def body(run):
     pending = Pending(lambda: known.basic_publish("", queue, b"pending"))
     # the node needs a moment to know that it leads nothing any more: what it took until then it may still commit
     time.sleep(4)
-    refused = Pending(lambda: newcomer.basic_publish("", queue, b"refused"))
-    run.check("a newcomer's publish is answered", refused.ends_within(60), "not within 60 s")
-    run.check("with a nack", isinstance(refused.error, pika.exceptions.NackError), repr(refused.error))
-    run.check("after five seconds", refused.took > 4, f"{refused.took:.1f} s")
+    first = Pending(lambda: newcomer.basic_publish("", queue, b"first"))
     timeout = run.options.metadata_timeout
     bounded = {
         "a passive declare": (Pending(lambda: reader.queue_declare(queue, durable=True, passive=True)), 15),
@@ -80,6 +77,7 @@ def body(run):
         run.check(f"{what}: the connection was closed in order", code is not None, repr(call.error))
         run.facts[what.replace(" ", "_").replace(".", "_")] = f"{call.took:.1f} s: {text}"
     run.check("a known publisher's publish is still pending", not pending.ends_within(0), repr(pending.error))
+    run.check("and so is a newcomer's", not first.ends_within(0), repr(first.error))
 
     # what is asked shortly before the majority returns is not refused
     got = []
@@ -87,11 +85,12 @@ def body(run):
     tell(run.options.asked_file)
     run.check("the pending publish is answered when the majority is back", pending.ends_within(60))
     run.check("and confirmed", pending.error is None, repr(pending.error))
+    run.check("the newcomer's publish is confirmed too", first.ends_within(60) and first.error is None, repr(first.error))
     run.check("a consumer that asked shortly before is registered", consuming.ends_within(30), "not answered")
     run.check("and not refused", consuming.error is None, repr(consuming.error))
-    scenario.collect(late.connection, got, 2, 20)
-    scenario.collect(late.connection, got, 3, 3)
-    run.equal("each confirmed message is there once", got, [b"before", b"pending"])
+    scenario.collect(late.connection, got, 3, 20)
+    scenario.collect(late.connection, got, 4, 3)
+    run.equal("each confirmed message is there once", sorted(got), [b"before", b"first", b"pending"])
 
 
 def confirming(run):

@@ -32,7 +32,6 @@ impl Topology {
         let (sender, mut events) = Sessions::channel(self.router.entry_reader());
         let mut session = Session::open(&self.router, sender);
         session.select_confirms();
-        session.wait_for_leaders();
 
         let replay = self.publish_history(history, binding, &mut session, &mut events);
         if tokio::time::timeout(REPLAY_TIMEOUT, replay).await != Ok(0) {

@@ -5,6 +5,7 @@ use std::io;
 use warren_broker::access::Revoked;
 use warren_broker::error::Precondition;
 use warren_broker::intake::Stalled;
+use warren_broker::session::DroppedPublish;
 use warren_broker::session::unacked::UnknownTag;
 use warren_broker::{BrokerError, CloseReason};
 use warren_connection::{Refusal, close_text};
@@ -75,6 +76,8 @@ pub enum Fault {
     TooManySubscriptions { limit: usize },
     #[error("A queue has rejected a message, because it is full or unavailable")]
     Rejected { receipt: Option<Vec<u8>> },
+    #[error(transparent)]
+    Dropped(#[from] DroppedPublish),
     #[error("A queue does not respond, so it is unknown whether it has what was sent")]
     QueueTimeout,
     #[error(transparent)]
@@ -129,7 +132,7 @@ impl Fault {
             | Fault::MessageTooLarge { .. }
             | Fault::AckTimeout { .. } => "precondition_failed",
             Fault::TooManySubscriptions { .. } => "not_allowed",
-            Fault::Rejected { .. } => "Message rejected",
+            Fault::Rejected { .. } | Fault::Dropped(_) => "Message rejected",
             Fault::QueueTimeout => "internal_error",
             Fault::Stalled(_) => "resource_error",
             Fault::Forced(_) | Fault::Expired | Fault::Left => "connection_forced",

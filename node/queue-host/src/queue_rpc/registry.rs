@@ -16,6 +16,7 @@ use warren_raft::machine::EntryReader;
 use super::inbox;
 use super::pacing::Pacing;
 use crate::dead_letter::QueueDrops;
+use crate::direct_reply::NO_QUEUE;
 use crate::direct_reply::flow::ReplyFlow;
 use crate::move_hold::MoveHold;
 use crate::queue_rpc::protocol::{QueueEvent, ToSession};
@@ -120,6 +121,7 @@ impl Sessions {
     pub fn count_dropped_for(&self, queue: GroupId, cause: Cause, count: u64) {
         self.count_dropped_publishes(count);
         match cause {
+            _ if queue == NO_QUEUE => {}
             Cause::Full => self.queue_drops.add(queue, "full", count),
             Cause::Unavailable => self.queue_drops.add(queue, "unavailable", count),
             Cause::Deleted => {}

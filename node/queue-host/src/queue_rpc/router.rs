@@ -149,8 +149,22 @@ impl QueueRouter {
         self.is_absent(target) && !self.has_lost_majority(target)
     }
 
+    /// Whether publishes wait for nodes of the queue to return, because it is [paused](Self::is_paused) or
+    /// [lacks a majority](Self::lacks_majority).
+    pub(crate) fn is_awaited(&self, target: &QueueTarget) -> bool {
+        self.is_paused(target) || self.lacks_majority(target)
+    }
+
+    /// Whether a replicated queue can take nothing until lost nodes return, or an operator shrinks or deletes it.
+    pub(crate) fn lacks_majority(&self, target: &QueueTarget) -> bool {
+        // A queue that was shrunk by force has a leader before its record names the remaining members.
+        self.has_lost_majority(target)
+            && self.known_leader(target).is_none_or(|leader| !self.queue_transport.is_up(leader))
+            && self.metadata.has_queue(target.group)
+    }
+
     /// Whether a replicated queue has lost its majority. A node counts as lost if it is gone and not expected back.
-    pub(crate) fn has_lost_majority(&self, target: &QueueTarget) -> bool {
+    fn has_lost_majority(&self, target: &QueueTarget) -> bool {
         let members = target.members();
         let may_return = |node| self.is_expected_back(node) || !self.queue_transport.is_gone(node);
         target.location().sole_node().is_none()

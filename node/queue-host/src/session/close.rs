@@ -53,7 +53,7 @@ impl Session {
         for group in self.driver.streams.select(|stream| !stream.pending().is_empty()) {
             self.drive(group, now, |stream, _, events| stream.handle_lost_replies(now, events));
         }
-        let linger = Linger::new(now, done, consumed, &self.driver.router.sessions().budget().held_publishes);
+        let linger = Linger::new(now, done, consumed);
         tokio::spawn(self.linger(receiver, linger));
         closed
     }
@@ -80,7 +80,6 @@ impl Session {
                 self.publishing.forget_reply_paths();
             }
             self.hand_over_publishes(&linger);
-            self.drop_publishes_without_majority(&mut linger);
             self.leave_idle_queues(&mut linger);
             self.report_kept_publishes(&mut linger);
             if !self.is_waiting() {
@@ -107,9 +106,7 @@ impl Session {
                 () = tokio::time::sleep_until(tick_at) => {
                     ticked_at = Instant::now();
                     self.tick(&mut Vec::new());
-                    // Extend the deadline while a queue's node is only suspected, because publishes may be dropped only
-                    // once that node counts as gone. A node stays suspected for a bounded time.
-                    if self.waits_for_paused_queue() {
+                    if self.waits_for_nodes() {
                         linger.extend(Instant::now());
                     }
                 }
@@ -140,7 +137,7 @@ impl Session {
             && self.driver.streams.values().all(|stream| stream.pending().is_empty() || is_of_kind(stream))
     }
 
-    /// Moves the publishes that wait for paused queues to the node's [backlogs](super::closed), if it is certain that
+    /// Moves the publishes that wait for absent nodes to the node's [backlogs](super::closed), if it is certain that
     /// the queues have not received them.
     fn hand_over_publishes(&mut self, linger: &Linger) {
         // A publish that is routed again could otherwise overtake those that were handed over.
@@ -150,7 +147,7 @@ impl Session {
         }
 
         let mut handover = Handover::default();
-        let is_due = |stream: &OrderedStream| stream.memory_held() > 0 && router.is_paused(stream.target());
+        let is_due = |stream: &OrderedStream| stream.memory_held() > 0 && router.is_awaited(stream.target());
         for group in streams.select(|stream| is_due(stream) && stream.has_only_unsent_publishes()) {
             let Some(stream) = self.driver.streams.get_mut(&group) else { continue };
             // Ask whether the stream may decouple, since a short session can close before its stream has done so.
@@ -166,11 +163,11 @@ impl Session {
         self.driver.router.hand_over(handover, linger.caller());
     }
 
-    /// Tells a drain of this node whether the session has the only copy of publishes for a paused queue.
+    /// Tells a drain of this node whether the session has the only copy of publishes that wait for absent nodes.
     fn report_kept_publishes(&self, linger: &mut Linger) {
         let Driver { streams, router, .. } = &self.driver;
         let is_kept = |stream: &&OrderedStream| {
-            stream.pending().publishes() > 0 && !stream.may_decouple() && router.is_paused(stream.target())
+            stream.pending().publishes() > 0 && !stream.may_decouple() && router.is_awaited(stream.target())
         };
         let queue = streams.values().find(is_kept).map(OrderedStream::target);
         if std::mem::replace(&mut linger.keeps_publishes, queue.is_some()) || queue.is_some() {
@@ -178,27 +175,14 @@ impl Session {
         }
     }
 
-    /// Drops the publishes for queues that have lost their majority, if the budget for held publishes is spent. A
-    /// session's first publishes to such a queue are refused after a few seconds anyway. Waiting for that would exceed
-    /// the budget, because back-pressure cannot slow clients that connect for each message.
-    fn drop_publishes_without_majority(&mut self, linger: &mut Linger) {
+    /// Whether operations wait for nodes that may return, so that a closed session must not give them up. Commands wait
+    /// only for a paused queue: a queue learns by itself that a session has ended.
+    pub(super) fn waits_for_nodes(&self) -> bool {
         let Driver { streams, router, .. } = &self.driver;
-        let is_refused = |stream: &OrderedStream| stream.memory_held() > 0 && router.has_lost_majority(stream.target());
-        let refused = streams.select(|stream| is_refused(stream) && !linger.is_known_at(stream));
-        linger.set_charged(!refused.is_empty());
-        if !router.sessions().budget().held_publishes.is_spent() {
-            return;
-        }
-
-        for group in refused {
-            self.drive(group, Instant::now(), |stream, _, events| stream.abandon_publishes(events));
-            self.driver.remove_stream(group);
-        }
-    }
-
-    pub(super) fn waits_for_paused_queue(&self) -> bool {
-        let Driver { streams, router, .. } = &self.driver;
-        streams.values().any(|stream| !stream.pending().is_empty() && router.is_paused(stream.target()))
+        streams.values().any(|stream| match stream.pending() {
+            pending if pending.publishes() > 0 => router.is_awaited(stream.target()),
+            pending => !pending.is_empty() && router.is_paused(stream.target()),
+        })
     }
 
     pub(super) fn handle_while_closing(&mut self, event: SessionEvent) {

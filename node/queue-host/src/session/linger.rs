@@ -7,15 +7,12 @@ use rustc_hash::FxHashSet;
 use tokio::sync::oneshot;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, SessionRef};
-use warren_raft::meter::{Charge, Meter};
 
 use super::ordered::OrderedStream;
 use crate::queue_rpc::protocol::QueueRequest;
 
 /// How long an ended session goes on resending to queues that apply nothing.
 pub(super) const LINGER: Duration = Duration::from_secs(60);
-/// The memory of an ended session with its task and its channel of events, rounded up.
-const SESSION_BYTES: usize = 16 << 10;
 
 /// The caller of `close`. Its wait ends when the last reference to this value is dropped.
 pub(super) struct Caller(Option<oneshot::Sender<()>>);
@@ -47,28 +44,14 @@ pub(super) struct Linger {
     consumed: FxHashSet<GroupId>,
     /// The queues that were sent `SessionGone`.
     leaving: FxHashSet<GroupId>,
-    /// The session's own memory, which counts as held publishes while the session waits for a queue without a majority.
-    overhead: Charge,
     /// Whether the node's [`ClosedChannels`](super::ClosedChannels) list the session as keeping publishes.
     pub keeps_publishes: bool,
 }
 
 impl Linger {
-    pub fn new(now: Instant, done: oneshot::Sender<()>, consumed: FxHashSet<GroupId>, held_publishes: &Meter) -> Self {
+    pub fn new(now: Instant, done: oneshot::Sender<()>, consumed: FxHashSet<GroupId>) -> Self {
         let caller = Some(Arc::new(Caller(Some(done))));
-        Linger {
-            deadline: now + LINGER,
-            caller,
-            consumed,
-            leaving: FxHashSet::default(),
-            overhead: held_publishes.charge(0),
-            keeps_publishes: false,
-        }
-    }
-
-    /// Charges the session's own memory, or ends that charge. A session takes far more memory than a small message.
-    pub fn set_charged(&mut self, is_charged: bool) {
-        self.overhead.set(if is_charged { SESSION_BYTES } else { 0 });
+        Linger { deadline: now + LINGER, caller, consumed, leaving: FxHashSet::default(), keeps_publishes: false }
     }
 
     /// Whether a queue keeps something for this session, so that it is worth staying to send `SessionGone`.
@@ -128,7 +111,7 @@ mod tests {
     #[test]
     fn the_caller_waits_for_the_session_and_for_its_backlog() {
         let (done, mut closed) = oneshot::channel();
-        let mut linger = Linger::new(Instant::now(), done, FxHashSet::default(), &Meter::new(0));
+        let mut linger = Linger::new(Instant::now(), done, FxHashSet::default());
         let in_backlog = linger.caller().cloned();
 
         linger.release_caller();
@@ -139,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_queue_hears_of_the_end_of_both_identities() {
-        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default(), &Meter::new(0));
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default());
         let mut streams = StreamTable::default();
         stream(&mut streams).renew(SessionRef { id: 2, ..SESSION });
         assert!(!linger.leave(stream(&mut streams), SESSION));
@@ -148,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_deleted_queue_is_left_at_once() {
-        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default(), &Meter::new(0));
+        let mut linger = Linger::new(Instant::now(), oneshot::channel().0, FxHashSet::default());
         let mut streams = StreamTable::default();
         stream(&mut streams).close();
         assert!(linger.leave(stream(&mut streams), SESSION));

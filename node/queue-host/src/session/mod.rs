@@ -59,6 +59,7 @@ pub use consume::deliver::{Delivered, Output};
 pub use consume::flow::credit::{CreditEvent, CreditGrant};
 pub use consume::unacked;
 pub use outstanding::Outstanding;
+pub use publish::dropped::DroppedPublish;
 pub use publish::{PublishOptions, confirms};
 pub use report::events::Owner;
 pub use transaction::atomic::AtomicCommit;

@@ -52,7 +52,6 @@ impl Sender {
     pub fn open(broker: &Broker) -> Self {
         let (sender, events) = Sessions::channel(broker.entry_reader());
         let mut session = Session::open(broker.router(), sender);
-        session.wait_for_leaders();
         session.resend_after_restarts();
         Sender { session, events, refusals: BTreeMap::new() }
     }

@@ -48,7 +48,8 @@ impl Channel {
         outputs: &mut Vec<Output>,
     ) -> Result<(), ProtocolError> {
         self.session.tick(outputs);
-        self.write_outputs(context, egress, outputs)
+        self.write_outputs(context, egress, outputs)?;
+        self.check_dropped()
     }
 
     fn write_outputs(

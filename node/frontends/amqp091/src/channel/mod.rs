@@ -94,6 +94,8 @@ pub struct Channel {
     replies: Option<ReplyConsumer>,
     /// Set while the channel is parked.
     wait: Option<Box<Wait>>,
+    /// The frame that ends the channel has been read, and waits behind publishes.
+    expects_close: bool,
     /// What operators see of the channel.
     listed: Arc<warren_broker::Channel>,
     /// The channel may have changed since `listed` was updated.
@@ -124,6 +126,7 @@ impl Channel {
             cache: PublishCache::default(),
             replies: None,
             wait: None,
+            expects_close: false,
         }
     }
 
@@ -146,7 +149,23 @@ impl Channel {
     pub fn is_blocked(&self) -> bool {
         // Ignore the queues' back-pressure while the channel is parked. Its publishes wait anyway, and reporting it as
         // blocked would also hold up the connection's other channels.
-        (self.wait.is_none() && self.session.is_blocked()) || self.session.is_transaction_blocked()
+        (self.wait.is_none() && !self.expects_close && self.session.is_blocked())
+            || self.session.is_transaction_blocked()
+    }
+
+    /// Whether publishes wait for a queue that is unavailable, which can last for any time.
+    pub fn holds_publishes(&self) -> bool {
+        self.session.holds_publishes()
+    }
+
+    /// Ends the queues' back-pressure, because the channel's remaining input is in memory up to its close.
+    pub fn expect_close(&mut self) {
+        self.expects_close = true;
+    }
+
+    /// Whether the client learns the outcome of each publish, by a confirm or a commit.
+    pub fn reports_outcomes(&self) -> bool {
+        self.session.confirms_selected() || self.session.is_transactional()
     }
 
     /// Whether the batch has to end before the next publish.
@@ -331,7 +350,7 @@ impl Channel {
 
     /// Whether [`Channel::tick`] is to be called.
     pub fn needs_tick(&self) -> bool {
-        self.wait.is_some() || self.session.needs_tick()
+        self.wait.is_some() || self.session.needs_tick() || self.session.has_dropped()
     }
 
     /// A node is reachable again.

@@ -59,7 +59,8 @@ impl Channel {
             PropertiesRef::parse(content.properties)?;
         }
         check_size(content.body.len() as u64, context)?;
-        self.publish(content, repeats, arena)
+        self.publish(content, repeats, arena)?;
+        self.check_dropped()
     }
 
     /// Takes a publish whose last frame has arrived.
@@ -69,7 +70,15 @@ impl Channel {
         arena: &mut BytesMut,
     ) -> Result<(), ProtocolError> {
         let Content { method, properties, body } = content;
-        self.publish(WholePublish { method: &method.payload, properties: &properties, body }, method.repeats, arena)
+        self.publish(WholePublish { method: &method.payload, properties: &properties, body }, method.repeats, arena)?;
+        self.check_dropped()
+    }
+
+    /// Fails if the broker has given up a publish without a confirm, since only a close can tell the client.
+    #[inline]
+    pub(super) fn check_dropped(&mut self) -> Result<(), ProtocolError> {
+        let Some(dropped) = self.session.take_dropped() else { return Ok(()) };
+        Err(refused(dropped.to_string()).in_method(BasicPublish::IDS))
     }
 
     /// Whether the message whose body is arriving would go to a paused queue. Errors are left for when it is complete.

@@ -255,6 +255,10 @@ impl Running {
         }
         let channel = match self.channels.slot_mut(number) {
             Some(Slot::Open(channel)) => channel,
+            Some(Slot::Busy(busy)) if busy.discards(&frame) => {
+                self.count_discarded(&frame);
+                return Ok(());
+            }
             Some(Slot::Busy(busy)) => {
                 self.backlog.keep_frame(busy, frame);
                 return Ok(());
@@ -400,6 +404,7 @@ impl Running {
 
     /// A frame on a channel that was closed with an error.
     fn closing(&mut self, frame: Frame) -> Result<(), End> {
+        self.count_discarded(&frame);
         if frame.kind == FrameKind::Method {
             match method_ids(&frame.payload) {
                 Some(ChannelCloseOk::IDS) => self.channels.free(frame.channel),
@@ -410,6 +415,13 @@ impl Running {
             }
         }
         Ok(())
+    }
+
+    /// Counts a frame that is not handled, if it begins a publish whose client would not notice the loss.
+    fn count_discarded(&self, frame: &Frame) {
+        if method_of(frame) == Some(BasicPublish::IDS) && !self.channels.reports_outcomes(frame.channel) {
+            self.context.broker.sessions().count_dropped_publishes(1);
+        }
     }
 
     fn connection_frame(&mut self, frame: Frame) -> Result<(), End> {
@@ -465,6 +477,7 @@ impl Running {
         }
 
         self.check_hangup()?;
+        self.check_held_close();
 
         // A quiet connection gives its buffers back.
         if quiet {

@@ -1,7 +1,8 @@
 //! Reports the outcomes of publishes, as ranges.
 
-use warren_broker::session::Outstanding;
+use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::session::confirms::{Cause, Failure, Token, UNREPORTED};
+use warren_broker::session::{DroppedPublish, Outstanding};
 use warren_proto::amqp10::{
     Accepted, DeliveryId, Disposition, Encode, Encoded, Rejected, Released, Role, Symbol, condition,
 };
@@ -26,6 +27,8 @@ pub struct Confirms {
     waiting: Outstanding<Unconfirmed>,
     bytes: usize,
     released: Vec<DeliveryId>,
+    /// The links that have lost a pre-settled message, and have yet to be detached with the cause.
+    dropped: Vec<(LinkId, DroppedPublish)>,
     /// The sender is a shovel, which has to learn of a message without a route even if it publishes to a topic.
     pub(super) is_for_shovel: bool,
 }
@@ -42,6 +45,14 @@ impl Confirms {
     /// Records a message that was refused before it could be routed.
     pub fn release(&mut self, delivery: Delivery) {
         self.released.extend((!delivery.settled).then_some(delivery.id));
+    }
+
+    fn note_dropped(&mut self, token: Token, cause: &DroppedPublish) {
+        if let Some(publish) = self.waiting.get_mut(token & !UNREPORTED)
+            && !self.dropped.iter().any(|(link, _)| *link == publish.link)
+        {
+            self.dropped.push((publish.link, cause.clone()));
+        }
     }
 
     pub fn bytes(&self) -> usize {
@@ -69,9 +80,13 @@ impl Session {
         let channel = self.channel;
         let resolved = self.queues.take_confirms().unwrap_or_default();
         for failures in resolved.failures.chunk_by(|a, b| (a.group, a.cause) == (b.group, b.cause)) {
-            // The sender of a pre-settled message gets no outcome, so only the counters show the loss.
-            let presettled = failures.iter().filter(|failure| failure.token & UNREPORTED != 0).count();
-            self.cx.broker.sessions().count_dropped_for(failures[0].group, failures[0].cause, presettled as u64);
+            // The sender of a pre-settled message gets no outcome, so only a detach and the counters show the loss.
+            let Failure { group, cause, .. } = failures[0];
+            let presettled = failures.iter().map(|failure| failure.token).filter(|token| token & UNREPORTED != 0);
+            self.cx.broker.sessions().count_dropped_for(group, cause, presettled.clone().count() as u64);
+            if let Some(dropped) = DroppedPublish::of(self.cx.broker.router(), group, cause) {
+                presettled.for_each(|token| self.confirms.note_dropped(token, &dropped));
+            }
 
             let fault = rejection(&self.cx, &failures[0]);
             if fault.is_none() {
@@ -96,6 +111,16 @@ impl Session {
         write_dispositions(channel, unroutable, Released {}, io);
         write_dispositions(channel, self.confirms.released.drain(..), Released {}, io);
         write_dispositions(channel, resolved.acks.iter().filter_map(|token| self.confirmed(*token)), Accepted {}, io);
+    }
+
+    /// Detaches the links whose pre-settled messages the broker has given up.
+    pub(super) fn detach_after_drops(&mut self, io: &mut Io) {
+        while let Some((id, cause)) = self.confirms.dropped.pop() {
+            if matches!(self.links.get(&id.handle), Some(Link::Incoming(link)) if link.id == id) {
+                let detached = self.fail(id.handle, Fault::new(condition::PRECONDITION_FAILED, cause), io);
+                debug_assert!(detached.is_ok(), "a new fault ends only its link");
+            }
+        }
     }
 
     /// Finishes a publish, once. Returns its id if the client waits for the outcome.
@@ -125,7 +150,10 @@ fn rejection(cx: &Context, failure: &Failure) -> Option<Fault> {
     let name = queue.as_ref().map_or("", |queue| &queue.name);
     // Shorten the queue's name in the description. The name is in the frame twice, and the client may limit frames to
     // 512 bytes.
-    let fault = Fault::new(condition, format!("queue '{}' {text}", &name[..name.floor_char_boundary(64)]));
+    let fault = match failure.group {
+        NO_QUEUE => Fault::new(condition, "this node knows no route, and reaches no majority"),
+        _ => Fault::new(condition, format!("queue '{}' {text}", &name[..name.floor_char_boundary(64)])),
+    };
     Some(fault.with_info(|info| {
         info.entry(Symbol("queue"), name);
         info.entry(Symbol("reason"), Symbol(reason));

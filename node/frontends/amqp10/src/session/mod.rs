@@ -263,6 +263,7 @@ impl Session {
         self.queues.flush();
         self.browse(io);
         self.write_outcomes(io);
+        self.detach_after_drops(io);
         (0..self.pairs.len()).for_each(|at| self.pace_requests(at));
         while let Some(handle) = self.low_on_credit.pop() {
             if let Some(Link::Incoming(link)) = self.links.get_mut(&handle)

@@ -279,6 +279,8 @@ impl Session {
             }
             Link::Detached { credit } => {
                 *credit -= u32::from(!transfer.more || transfer.aborted);
+                let is_unnoticed = transfer.settled == Some(true) && !transfer.more;
+                self.cx.broker.sessions().count_dropped_publishes(is_unnoticed.into());
                 Ok(())
             }
             _ => self.fail(handle, Fault::new(condition::TRANSFER_LIMIT_EXCEEDED, "the link has no credit"), io),

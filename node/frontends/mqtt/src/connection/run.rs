@@ -7,6 +7,7 @@ use warren_broker::access::{Permission, Resource, Revoked};
 use warren_broker::events::Attributed;
 use warren_broker::intake::{Held, LARGE};
 use warren_broker::mqtt::client_ids::Takeover;
+use warren_broker::session::DroppedPublish;
 use warren_broker::{CloseReason, Output, SessionEvent};
 use warren_connection::{Blocking, Demand, close_text};
 use warren_proto::egress::FrameSink;
@@ -327,6 +328,10 @@ impl Connection {
         }
         self.session.count_as_consumer(!self.subscriptions.is_empty() || !self.record.shares().is_empty());
         self.session.flush();
+        // QoS 0 allows a loss with one subscriber's node. A client whose own node cannot route should connect elsewhere.
+        if let Some(dropped @ DroppedPublish::NoMajority) = self.session.take_dropped() {
+            return Err(Fault::new(Reason::IMPLEMENTATION_SPECIFIC_ERROR, dropped));
+        }
         self.registration.report_unfinished(self.acks.count(), self.flows.in_flight());
         let throttled = !self.has_room() && !self.transport.is_muted();
         write_or_mute(&mut self.transport);

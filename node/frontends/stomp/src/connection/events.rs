@@ -30,7 +30,7 @@ impl Connection {
         }
         self.send_receipts();
         self.socket.write();
-        Ok(())
+        self.session.take_dropped().map_or(Ok(()), |dropped| Err(dropped.into()))
     }
 
     pub(super) fn send_receipts(&mut self) {

@@ -110,7 +110,6 @@ impl Worker {
     fn new(cx: Context, epoch: Epoch, events: EventSender) -> Self {
         let mut session = Session::open(&cx.router, events);
         session.select_confirms();
-        session.wait_for_leaders();
         session.resend_after_restarts();
         session.skip_admission();
 

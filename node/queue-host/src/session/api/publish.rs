@@ -12,7 +12,7 @@ use crate::session::ordered::InDoubt;
 use crate::session::publish::confirms::{Resolved, Token};
 use crate::session::publish::mandatory;
 use crate::session::publish::reroute::Addressing;
-use crate::session::{PublishOptions, Session};
+use crate::session::{DroppedPublish, PublishOptions, Session};
 
 impl Session {
     /// Enters confirm mode, in which [`next_token`](Self::next_token) numbers publishes from 1. Repeatable.
@@ -24,12 +24,6 @@ impl Session {
     /// The failures are reported no later than the publish's nack.
     pub fn report_all_failures(&mut self) {
         self.publishing.report_all_failures();
-    }
-
-    /// Makes even a first publish wait until its queue has a leader, instead of being rejected after a timeout. Use
-    /// this if the caller has no client to report a rejection to. Call it before the session uses a queue.
-    pub fn wait_for_leaders(&mut self) {
-        self.driver.options.waits_for_leaders = true;
     }
 
     /// Lets publishes that ask for a confirm wait for a planned restart of their queue's node, as those without a confirm
@@ -157,6 +151,23 @@ impl Session {
             tx.note_outcomes(self.publishing.discard_tokens());
         }
         self.publishing.take_confirms(&mut self.reporting)
+    }
+
+    /// Why a publish without a token was given up since the last call, if one was. The caller then ends the client's
+    /// channel with that cause.
+    #[inline]
+    pub fn take_dropped(&mut self) -> Option<DroppedPublish> {
+        self.publishing.take_dropped()
+    }
+
+    /// Whether [`take_dropped`](Self::take_dropped) has a cause to report.
+    pub fn has_dropped(&self) -> bool {
+        self.publishing.has_dropped()
+    }
+
+    /// Whether publishes wait for a queue that cannot be reached or has no leader.
+    pub fn holds_publishes(&self) -> bool {
+        self.driver.streams.load().holding > 0
     }
 
     /// The number of publishes that still await their confirm.

@@ -1,4 +1,5 @@
-//! Keeps the publishes that closed channels leave for queues whose nodes are suspected or restarting.
+//! Keeps the publishes that closed channels leave for queues whose nodes are suspected or restarting, or that have
+//! lost their majority.
 //!
 //! Flow control cannot bound these publishes, because it never slows a client that connects for each message. So a
 //! closed session *hands over* the publishes that their queue has certainly not received, and ends. Those publishes
@@ -118,7 +119,7 @@ pub struct ClosedChannels {
     backlogs: Mutex<FxHashMap<Destination, BacklogHandle>>,
     /// The number of backlogs that the disk refuses. Every publish reads this, so it takes no lock.
     refused: AtomicUsize,
-    /// The closed sessions that keep their own publishes for a paused queue, each with one such queue.
+    /// The closed sessions that keep their own publishes for an absent queue, each with one such queue.
     lingering: Mutex<FxHashMap<u64, Arc<QueueTarget>>>,
 }
 
@@ -188,9 +189,9 @@ impl QueueRouter {
         self.closed_channels.refused.load(Relaxed) > 0 || self.queue_transport().is_reply_path_congested(self.me())
     }
 
-    /// Whether a publish with this route may be admitted. It has to wait while one of its queues is paused and has a
-    /// full backlog, which ends when that queue's node is back or gone. It never waits for a consumer, so it cannot
-    /// deadlock with one.
+    /// Whether a publish with this route may be admitted. It has to wait while one of its queues is absent and has a
+    /// full backlog, which ends when that queue is back or deleted, or its only node is gone. It never waits for a
+    /// consumer, so it cannot deadlock with one.
     ///
     /// What the disk refuses counts as held publishes. Flow control then holds open channels, but not a client that
     /// connects for each message. Such clients could set the memory alarm, which would block all other publishers too.
@@ -209,9 +210,9 @@ impl QueueRouter {
         !is_full || !self.holds_up_publishers(queue)
     }
 
-    /// Whether a queue is [paused](Self::is_paused), and publishers have to wait for it.
+    /// Whether a queue is [paused](Self::is_paused) or lacks a majority, and publishers have to wait for it.
     pub fn holds_up_publishers(&self, queue: &QueueTarget) -> bool {
-        !has_only_qos0_subscribers(queue) && self.is_paused(queue)
+        !has_only_qos0_subscribers(queue) && self.is_awaited(queue)
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) struct BacklogSender {
     events: EventReceiver,
     /// The closes that wait for this backlog.
     callers: Vec<Arc<Caller>>,
-    /// When a queue last accepted a publish, or was last seen to be paused.
+    /// When a queue last accepted a publish, or was last seen to wait for its nodes.
     progress_at: Instant,
     /// The queues that have taken nothing for [`LINGER`]. The rest of their publishes is dropped at once.
     abandoned: FxHashSet<GroupId>,
@@ -53,7 +53,6 @@ impl BacklogSender {
     ) -> Self {
         let (sender, events) = Sessions::channel(router.entry_reader());
         let mut session = Session::open(router, sender);
-        session.wait_for_leaders();
 
         let owner = SpoolOwner {
             directory: Arc::clone(directory),
@@ -177,8 +176,8 @@ impl BacklogSender {
         }
     }
 
-    /// Takes the oldest publish, unless its queues are still paused. Publishes for paused queues stay in the backlog,
-    /// because in the session they would use up the memory budget of open channels.
+    /// Takes the oldest publish, unless its queues still wait for their nodes. It then stays in the backlog,
+    /// because in the session it would use up the memory budget of open channels.
     fn next_publish(&mut self) -> Option<StoredPublish> {
         if self.next.is_none() {
             self.next = self.backlog.pop().unwrap_or_else(|Unreadable { publishes }| {
@@ -186,7 +185,7 @@ impl BacklogSender {
                 None
             });
         }
-        self.next.take_if(|next| !self.router.is_paused(&next.targets[0]))
+        self.next.take_if(|next| !self.router.is_awaited(&next.targets[0]))
     }
 
     fn publish(&mut self, StoredPublish { mut targets, message, addressing }: StoredPublish) {
@@ -197,13 +196,13 @@ impl BacklogSender {
         publishing.enqueue(driver, &targets, message, addressing, None, None);
     }
 
-    /// Runs the session's timers, and gives up on queues that take nothing although they are not paused.
+    /// Runs the session's timers, and gives up on queues that take nothing although their nodes are there.
     fn tick(&mut self) {
         let now = Instant::now();
         self.session.tick(&mut Vec::new());
         self.callers.retain(|caller| caller.is_waiting());
 
-        if self.pending_copies() == 0 || self.session.waits_for_paused_queue() {
+        if self.pending_copies() == 0 || self.session.waits_for_nodes() {
             self.progress_at = now;
         }
         if now < self.progress_at + LINGER {

@@ -43,6 +43,10 @@ impl ClusterView for QueueRouter {
         QueueRouter::is_paused(self, target)
     }
 
+    fn lacks_majority(&self, target: &QueueTarget) -> bool {
+        QueueRouter::lacks_majority(self, target)
+    }
+
     fn publish_permit(&self, node: NodeId) -> Option<PublishPermit> {
         QueueRouter::publish_permit(self, node)
     }
@@ -51,8 +55,6 @@ impl ClusterView for QueueRouter {
 /// How a session reacts to queues that are unavailable, restart or refuse publishes. A stream keeps the options with
 /// which it was opened.
 pub(super) struct Options {
-    /// See [`wait_for_leaders`](super::Session::wait_for_leaders).
-    pub waits_for_leaders: bool,
     /// See [`wait_for_crashed_nodes`](super::Session::wait_for_crashed_nodes).
     pub waits_for_homes: bool,
     /// See [`wait_for_restarts`](super::Session::wait_for_restarts).
@@ -107,7 +109,6 @@ impl Driver {
             streams: StreamTable::default(),
             requests: Requests { session: router.sessions().register(events.clone()), list: Vec::new() },
             options: Options {
-                waits_for_leaders: false,
                 waits_for_homes: false,
                 waits_for_restarts: false,
                 in_doubt: InDoubt::Refuse,
@@ -165,9 +166,6 @@ impl Driver {
 
             let mut stream = OrderedStream::new(Arc::clone(target), self.requests.session, limit);
             stream.set_in_doubt(self.options.in_doubt);
-            if self.options.waits_for_leaders {
-                stream.wait_for_leader();
-            }
             // The events can be discarded, because an empty stream produces none.
             stream.set_home_status(self.router.home_status(target), &mut Events::new());
             stream
@@ -217,12 +215,12 @@ impl Driver {
         receiver
     }
 
-    /// Tells the node's intake which large messages wait for a paused queue among `groups`.
+    /// Tells the node's intake which large messages wait for an [awaited](QueueRouter::is_awaited) queue among `groups`.
     pub fn report_paused_publishes(&self, groups: &[GroupId]) {
         let intake = &self.router.sessions().budget().intake;
         let streams = groups.iter().filter_map(|group| self.streams.get(group));
         for stream in streams.filter(|stream| stream.pending().may_have_large()) {
-            let is_paused = self.router.is_paused(stream.target());
+            let is_paused = self.router.is_awaited(stream.target());
             if is_paused || intake.has_paused() {
                 stream.pending().charges().for_each(|charge| charge.set_paused(is_paused));
             }

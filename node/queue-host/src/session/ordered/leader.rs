@@ -105,14 +105,14 @@ impl OrderedStream {
         known.or_else(|| cluster.find_leader(&self.target, &mut self.leader.next_member).filter(is_up))
     }
 
-    /// Whether the stream's first request should wait, because its queue is led from this node and most members are
-    /// suspected. That leader would append publishes that it cannot commit yet. A closed session would then have to stay
-    /// in memory until the commit, instead of handing its publishes over to a backlog.
+    /// Whether the stream's first request should wait, because its queue lacks a majority, or is led from this node while
+    /// most members are suspected. The queue might otherwise have publishes that it cannot commit yet. A closed session
+    /// would then have to stay in memory until the commit, instead of handing its publishes over to a backlog.
     pub(super) fn awaits_majority(&self, leader: NodeId, cluster: &dyn ClusterView) -> bool {
         self.last_request == 0
-            && leader == self.session.node
             && self.target.location().is_group()
-            && cluster.is_paused(&self.target)
+            && ((leader == self.session.node && cluster.is_paused(&self.target))
+                || cluster.lacks_majority(&self.target))
     }
 
     /// Sends to `node` from now on. If the leader has changed, all operations without a reply are sent again.

@@ -61,6 +61,8 @@ pub(super) trait ClusterView {
     fn find_leader(&self, target: &QueueTarget, member: &mut usize) -> Option<NodeId>;
     /// Whether the queue is out of reach only because of nodes that are suspected, and may be back at any moment.
     fn is_paused(&self, target: &QueueTarget) -> bool;
+    /// Whether the queue is replicated, has no known leader, and most of its members are gone.
+    fn lacks_majority(&self, target: &QueueTarget) -> bool;
     /// Allows new publishes to an unreplicated queue on `node`, unless that node is about to restart.
     fn publish_permit(&self, node: NodeId) -> Option<PublishPermit>;
 }

@@ -1,8 +1,7 @@
 //! When a stream sends again, and when it gives up.
 //!
-//! By itself it gives up on publishes in two cases only: the queue's only node is gone or has
-//! [restarted](super::restart), or a replicated queue has no majority and certainly has none of the publishes. A missing
-//! reply alone never makes the stream give up.
+//! By itself it gives up on publishes only if the queue's only node is gone or has [restarted](super::restart). Publishes
+//! for a replicated queue wait for a leader however long that takes.
 
 use std::time::Duration;
 
@@ -31,48 +30,35 @@ const CHEAP_RESEND_BYTES: usize = 16 << 10;
 const CHEAP_RESEND_COMMANDS: usize = 64;
 /// The rate that resends keep below, since they share a connection with other queues.
 const RESEND_BYTES_PER_SECOND: usize = 4 << 20;
-/// How long a session's first publishes wait for a queue without a majority.
-pub(super) const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// If a timeout is handled this late, the session itself was stalled, and the wait for a first leader starts over.
-const STALL: Duration = Duration::from_secs(2);
 
 /// What a stream remembers between attempts.
 #[derive(Debug)]
 pub(super) struct Recovery {
-    /// `None` once publishes wait for a leader however long that takes.
-    first_contact: Option<FirstContact>,
+    /// Copies of the first publish that were sent and not refused. Each may be in a log, and commit at any time. `None`
+    /// once the queue has accepted a publish or a registration from this publisher.
+    first_attempts: Option<u32>,
     last_early_resend: Option<Instant>,
     /// The next pause after a refusal for want of a leader.
     backoff: Duration,
 }
 
-/// The state that is kept until the queue first accepts a publish or a registration from this publisher.
-#[derive(Debug, Default)]
-struct FirstContact {
-    /// Since when the queue has had no majority, as far as the stream can tell.
-    waiting_since: Option<Instant>,
-    /// Copies of the first publish that were sent and not refused. Each may be in a log, and commit at any time.
-    attempts: u32,
-}
-
 impl Default for Recovery {
     fn default() -> Self {
-        Recovery { first_contact: Some(FirstContact::default()), last_early_resend: None, backoff: RETRY_AFTER }
+        Recovery { first_attempts: Some(0), last_early_resend: None, backoff: RETRY_AFTER }
     }
 }
 
 impl Recovery {
-    /// Stops the timeout for first publishes and resets the backoff. The queue knows the publisher now, so any new
-    /// leader will announce itself to this session.
+    /// Resets the backoff. The queue knows the publisher now, so any new leader will announce itself to this session.
     pub fn on_accepted(&mut self) {
-        self.first_contact = None;
+        self.first_attempts = None;
         self.backoff = RETRY_AFTER;
     }
 
     /// Records that one copy of the first publish was refused, and so is certainly in no log.
     pub fn on_first_publish_refused(&mut self) {
-        if let Some(contact) = &mut self.first_contact {
-            contact.attempts = contact.attempts.saturating_sub(1);
+        if let Some(attempts) = &mut self.first_attempts {
+            *attempts = attempts.saturating_sub(1);
         }
     }
 }
@@ -84,11 +70,6 @@ impl State {
 }
 
 impl OrderedStream {
-    /// Lets even the first publishes wait for a leader, however long that takes.
-    pub fn wait_for_leader(&mut self) {
-        self.recovery.first_contact = None;
-    }
-
     /// When [`handle_timeout`](Self::handle_timeout) is due. Any other call may change it.
     pub fn poll_timeout(&self) -> Option<Instant> {
         match self.state {
@@ -102,13 +83,14 @@ impl OrderedStream {
 
     /// Does what is due. A call that is early or late does no harm.
     pub fn handle_timeout(&mut self, now: Instant, cluster: &dyn ClusterView, events: &mut Events) {
-        let Some(due) = self.poll_timeout().filter(|due| *due <= now) else { return };
+        if self.poll_timeout().is_none_or(|due| due > now) {
+            return;
+        }
 
         self.decouple_if_unavailable(now, cluster, events);
         if self.has_queue_restarted(cluster) {
             self.break_sequence(self.buffer.high_water(), events);
         }
-        self.check_first_contact(due, now, cluster, events);
         if self.limit.probe_at().is_some_and(|at| at <= now) {
             self.probe_limit(now, events);
         }
@@ -175,9 +157,9 @@ impl OrderedStream {
         if self.state == State::Ready {
             self.state = State::in_flight(now);
         }
-        if let Some(contact) = &mut self.recovery.first_contact {
+        if let Some(attempts) = &mut self.recovery.first_attempts {
             let starts_sequence = |item: &QueueItem| matches!(item, QueueItem::Publishes { first_seq: FIRST_SEQ, .. });
-            contact.attempts += u32::from(items.iter().any(starts_sequence));
+            *attempts += u32::from(items.iter().any(starts_sequence));
         }
     }
 
@@ -258,37 +240,15 @@ impl OrderedStream {
         }
     }
 
-    /// Refuses the first publishes to a queue that has had no majority for [`FIRST_LEADER_TIMEOUT`].
-    fn check_first_contact(&mut self, due: Instant, now: Instant, cluster: &dyn ClusterView, events: &mut Events) {
-        let Some(contact) = &mut self.recovery.first_contact else { return };
-        let is_waiting = self.buffer.publishes() > 0 && self.target.location().is_group();
-        if !is_waiting || now >= due + STALL || cluster.is_paused(&self.target) {
-            contact.waiting_since = None;
-            return;
-        }
-
-        let is_overdue = now >= *contact.waiting_since.get_or_insert(due) + FIRST_LEADER_TIMEOUT;
-        // Count an unanswered `Register` as having no leader: a leader that has lost its majority leaves the command
-        // unanswered instead of refusing it.
-        let is_leaderless =
-            self.leader.node.is_none_or(|node| !cluster.is_up(node)) || matches!(self.limit, Limit::Asking { .. });
-        if is_overdue && is_leaderless && contact.attempts == 0 {
-            contact.waiting_since = None;
-            self.give_up(events);
-        }
-    }
-
-    /// Whether the queue has accepted a publish or a registration of this stream. Also true for a stream that has no
-    /// deadline for its first contact with the queue.
+    /// Whether the queue has accepted a publish or a registration of this stream.
     pub fn was_accepted(&self) -> bool {
-        self.recovery.first_contact.is_none()
+        self.recovery.first_attempts.is_none()
     }
 
     /// Whether another session can send this stream's publishes without duplicating or reordering them. The queue must
     /// certainly have received none of them, and no command may be ordered between them.
     pub fn has_only_unsent_publishes(&self) -> bool {
-        let all_refused = self.target.location().is_group()
-            && self.recovery.first_contact.as_ref().is_some_and(|contact| contact.attempts == 0);
+        let all_refused = self.target.location().is_group() && self.recovery.first_attempts == Some(0);
         (self.buffer.unanswered().len() == 0 || all_refused)
             && self.buffer.commands.iter().all(|command| command.request == QueueRequest::Register)
     }

@@ -28,7 +28,7 @@ pub struct Unroutable {
 pub enum Cause {
     /// The queue is at its length limit.
     Full,
-    /// The queue's node is down, or the queue has no leader.
+    /// The queue's only node is down or has restarted, or this node could not catch up with the metadata.
     Unavailable,
     /// The queue was deleted. If the publish is acked all the same, the message had no new route and reached no other
     /// queue.
@@ -40,7 +40,7 @@ pub enum Cause {
 pub struct Failure {
     /// The publish.
     pub token: Token,
-    /// The queue.
+    /// The queue, or [`NO_QUEUE`](crate::direct_reply::NO_QUEUE) if this node could not find out the message's route.
     pub group: GroupId,
     /// The reason.
     pub cause: Cause,

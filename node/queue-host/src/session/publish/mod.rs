@@ -6,6 +6,7 @@
 //! queue of the same name.
 
 pub mod confirms;
+pub(super) mod dropped;
 pub(super) mod fanout;
 pub(super) mod mandatory;
 pub(super) mod qos0_publish;
@@ -23,6 +24,7 @@ use warren_raft::defect::Defect;
 use warren_raft::meter::Meter;
 
 use self::confirms::{Cause, Confirms, Resolved, Token, Unroutable};
+use self::dropped::DroppedPublish;
 use self::fanout::FanoutBacklog;
 use self::qos0_publish::Mail;
 use self::reply_paths::CongestedPaths;
@@ -55,6 +57,8 @@ pub(super) struct Publishing {
     /// Publishes to many queues that have not been handed to all of their streams yet.
     backlog: Option<Box<FanoutBacklog>>,
     confirms: Confirms,
+    /// The first dropped publish that the client has yet to hear of.
+    dropped: Option<Box<DroppedPublish>>,
     mail: Mail,
     reply_paths: CongestedPaths,
     /// Publishes whose queue was deleted before it replied.
@@ -269,13 +273,25 @@ impl Publishing {
         numbers.for_each(|number| self.confirms.ack(number));
     }
 
-    /// Tells the publisher that a queue did not take its message. If it asked for no confirm, the publish is only
-    /// counted as dropped.
+    /// Tells the publisher that a queue did not take its message. If it asked for no confirm, the publish is counted as
+    /// dropped, and may have to [end its channel](Self::take_dropped).
     pub fn refuse(&mut self, driver: &Driver, confirm: Option<u64>, group: GroupId, cause: Cause) {
-        match confirm {
-            Some(number) => self.confirms.nack(number, group, cause),
-            None => driver.router.sessions().count_dropped_for(group, cause, 1),
+        if let Some(number) = confirm {
+            return self.confirms.nack(number, group, cause);
         }
+        driver.router.sessions().count_dropped_for(group, cause, 1);
+        if self.dropped.is_none() {
+            self.dropped = DroppedPublish::of(&driver.router, group, cause).map(Box::new);
+        }
+    }
+
+    pub fn has_dropped(&self) -> bool {
+        self.dropped.is_some()
+    }
+
+    #[inline]
+    pub fn take_dropped(&mut self) -> Option<DroppedPublish> {
+        self.dropped.take().map(|dropped| *dropped)
     }
 
     /// Whether the publisher should wait, for any reason.

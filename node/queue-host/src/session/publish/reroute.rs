@@ -17,6 +17,7 @@ use warren_raft::defect::Defect;
 
 use super::Publishing;
 use super::confirms::Cause;
+use crate::direct_reply::NO_QUEUE;
 use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
 use crate::session::driver::Driver;
@@ -200,10 +201,11 @@ impl Publishing {
             all.fence = None;
 
             for stranded in all.take_if(|stranded| stranded.fenced) {
+                let confirm = stranded.publish.confirm;
                 match stranded.publish.addressing {
                     Addressing::Routed { .. } if caught_up => self.route_again(driver, stranded),
-                    Addressing::Routed { .. } => self.reject(driver, &stranded, Cause::Unavailable),
-                    Addressing::Direct => self.reject(driver, &stranded, Cause::Deleted),
+                    Addressing::Routed { .. } => self.refuse(driver, confirm, NO_QUEUE, Cause::Unavailable),
+                    Addressing::Direct => self.refuse(driver, confirm, stranded.target.group, Cause::Deleted),
                 }
             }
         }
@@ -228,10 +230,6 @@ impl Publishing {
             let event = QueueEvent::Ping;
             router.sessions().dispatch(ToSession { session, group, leader, term: NO_TERM, event });
         });
-    }
-
-    fn reject(&mut self, driver: &Driver, stranded: &StrandedPublish, cause: Cause) {
-        self.refuse(driver, stranded.publish.confirm, stranded.target.group, cause);
     }
 
     fn route_again(&mut self, driver: &mut Driver, stranded: StrandedPublish) {

@@ -165,7 +165,6 @@ impl Node {
     pub(super) async fn publish(&self, target: &Arc<QueueTarget>, messages: Vec<QueuedMessage>) -> Result<(), Error> {
         let (sender, mut events) = Sessions::channel(self.broker.entry_reader());
         let mut session = Session::open(self.broker.router(), sender);
-        session.wait_for_leaders();
         let mut unsent = (1..).zip(messages).peekable();
         let mut failure = None;
         let mut ticks = tokio::time::interval(TICK);

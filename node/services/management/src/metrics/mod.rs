@@ -338,7 +338,7 @@ fn gates(page: &mut Page, broker: &Broker) {
     let dropped = broker.sessions().dropped_publishes();
     page.single(
         "warren_publishes_dropped_total",
-        "Publishes without a confirm that a queue or a quota refused.",
+        "Publishes without a confirm that were refused, or discarded by a close.",
         dropped,
     );
     let replies = broker.sessions().dropped_replies();

@@ -7,9 +7,11 @@
 //! take effect, and the unconfirmed results wait in the node's backlog of closed channels. A publish for which that
 //! backlog has no room goes on waiting, with the acknowledgements behind it.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
-use rustc_hash::FxHashMap;
-use warren_proto::amqp091::{ChannelClose, Frame, FrameKind, Method};
+use rustc_hash::{FxHashMap, FxHashSet};
+use warren_proto::amqp091::{ChannelClose, ConnectionClose, Frame, FrameKind, Method};
 
 use super::state::Slot;
 use super::{End, FramedError, Running, method_of};
@@ -50,6 +52,25 @@ impl Running {
             self.hangup.note_consumers_released();
         }
         self.received()
+    }
+
+    /// Lets a close be answered although the publishes before it wait for an unavailable queue. They are in memory
+    /// already, and the node's backlog of closed channels keeps them.
+    pub(super) fn check_held_close(&mut self) {
+        let holds_publishes = |slot: &Slot| matches!(slot, Slot::Open(channel) if channel.holds_publishes());
+        let is_stuck = self.back_pressure.awaits_queues() && self.channels.slots().any(holds_publishes);
+        if !is_stuck || !self.hangup.begin_search(self.framed.transport.traffic().received.load(Relaxed)) {
+            return;
+        }
+
+        let is_close = |frame: &Frame| matches!(method_of(frame), Some(ChannelClose::IDS | ConnectionClose::IDS));
+        let closing: FxHashSet<u16> = self.unhandled_frames().filter(is_close).map(|frame| frame.channel).collect();
+        for (number, channel) in self.channels.iter_mut() {
+            if closing.contains(&number) || closing.contains(&0) {
+                channel.expect_close();
+                self.batch.append(number);
+            }
+        }
     }
 
     /// Notes that the socket has ended. The input that is in memory then no longer waits for the queues' back-pressure.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use warren_broker::direct_reply::NO_QUEUE;
 use warren_broker::session::confirms::{Cause, Failure, Resolved, Token};
 use warren_proto::ids::GroupId;
 use warren_proto::mqtt::{Publish, Qos, Reason};
@@ -80,7 +81,9 @@ impl Acks {
 
     /// Takes the outcomes that queues have reported.
     pub fn resolve_all(&mut self, resolved: &Resolved) {
-        for failure in resolved.failures.iter().filter(|failure| failure.cause != Cause::Deleted) {
+        // A failure without a queue must not narrow the route of a resend.
+        let is_of_queue = |failure: &&Failure| failure.cause != Cause::Deleted && failure.group != NO_QUEUE;
+        for failure in resolved.failures.iter().filter(is_of_queue) {
             self.rejections.entry(failure.token).or_default().push(*failure);
         }
         resolved.nacks.iter().for_each(|token| self.nack(*token));

@@ -123,10 +123,8 @@ struct World {
 
 impl World {
     fn new(max_length: Option<u64>, overflow: Overflow, sequencer: Option<Sequencer>) -> Self {
-        let mut client = Client::quorum();
-        client.stream.wait_for_leader();
         World {
-            client,
+            client: Client::quorum(),
             subject: Subject::new(max_length, overflow),
             oracle: Subject::new(max_length, overflow),
             expected: Vec::new(),

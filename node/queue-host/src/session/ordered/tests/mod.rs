@@ -48,6 +48,10 @@ impl ClusterView for View {
         self.suspected.is_some()
     }
 
+    fn lacks_majority(&self, _: &QueueTarget) -> bool {
+        false
+    }
+
     fn publish_permit(&self, _: NodeId) -> Option<PublishPermit> {
         (!self.is_about_to_restart).then(PublishPermit::default)
     }

@@ -1,7 +1,10 @@
 //! Lost requests, lost leaders and lost nodes.
 
 use super::*;
-use crate::session::ordered::recovery::{FIRST_LEADER_TIMEOUT, RESEND_AFTER};
+use crate::session::ordered::recovery::RESEND_AFTER;
+
+/// Far longer than any timer of a stream.
+const OUTAGE: Duration = Duration::from_secs(120);
 
 fn not_leader(leader: Option<NodeId>, first_seq: u64) -> QueueEvent {
     QueueEvent::NotLeader { leader, correlations: Vec::new(), first_seq: Some(first_seq), busy: false }
@@ -54,41 +57,29 @@ fn retries_without_a_leader_slow_down_by_the_bytes_that_they_carry() {
 }
 
 #[test]
-fn a_first_publish_to_a_queue_without_a_majority_is_refused_unless_its_session_waits() {
-    for waits in [false, true] {
-        let mut c = Client::quorum();
-        if waits {
-            c.stream.wait_for_leader();
-        }
-        c.view.leader = None;
-        c.send(1);
-        c.wait(FIRST_LEADER_TIMEOUT - TICK);
-        assert!(c.outcomes.is_empty());
-        c.wait(2 * TICK);
-        assert_eq!(c.outcomes, vec![Err(Cause::Unavailable); usize::from(!waits)]);
-    }
-}
-
-#[test]
-fn time_in_which_the_session_stood_still_refuses_nothing() {
+fn a_first_publish_waits_for_a_leader() {
     let mut c = Client::quorum();
     c.view.leader = None;
     c.send(1);
+    c.wait(OUTAGE);
+    assert!(c.outcomes.is_empty() && c.stream.has_only_unsent_publishes());
+
+    c.view.leader = Some(A);
     c.wait(TICK);
-    c.now += 2 * FIRST_LEADER_TIMEOUT;
-    c.wait(10 * TICK);
-    assert!(c.outcomes.is_empty());
+    c.enqueued(1, 1, EnqueueOutcome::Enqueued);
+    assert_eq!(c.outcomes, [Ok(())]);
 }
 
 #[test]
-fn a_publish_that_may_be_in_a_log_is_not_refused() {
+fn a_publish_that_may_be_in_a_log_stays_in_its_stream() {
     let mut c = Client::quorum();
     c.send(1);
     // The leader was cut off with it. Asked again, it knows that it leads no more.
     c.wait(RESEND_AFTER);
     c.view.leader = None;
     c.hear(A, not_leader(None, 1));
-    c.wait(2 * FIRST_LEADER_TIMEOUT);
+    c.wait(OUTAGE);
+    assert!(!c.stream.has_only_unsent_publishes());
     c.enqueued(1, 1, EnqueueOutcome::Enqueued);
     assert_eq!(c.outcomes, [Ok(())]);
 }
@@ -101,7 +92,7 @@ fn a_publisher_that_the_queue_knows_waits_for_a_leader() {
     c.send(1);
     c.view.leader = None;
     c.hear(A, not_leader(None, 2));
-    c.wait(10 * FIRST_LEADER_TIMEOUT);
+    c.wait(OUTAGE);
     c.hear(B, QueueEvent::LeaderChanged);
     assert_eq!(c.sent(), "A: publish 1; A: publish 2; B: publish 2");
 }
@@ -114,7 +105,7 @@ fn operations_for_a_suspected_node_wait_and_block_their_publisher() {
         c.ack(0);
         c.publish(BYTES_SOFT_LIMIT);
         c.flush();
-        c.wait(10 * FIRST_LEADER_TIMEOUT);
+        c.wait(OUTAGE);
         assert!(c.requests.is_empty() && c.outcomes.is_empty() && c.stream.pending().is_full());
         assert_eq!(c.stream.pending().memory_in_flight(), 0, "other sessions keep the node's budget");
         assert!(c.stream.memory_held() > BYTES_SOFT_LIMIT);

@@ -47,6 +47,11 @@ impl Busy {
         Busy { failed, ..Busy::default() }
     }
 
+    /// Whether the frame is dropped, because the channel is closing with an error.
+    pub fn discards(&self, frame: &Frame) -> bool {
+        self.failed && method_of(frame) != Some(ChannelClose::IDS)
+    }
+
     /// Whether the channel has a publish that waits for an authorisation backend.
     pub fn awaits_backend(&self) -> bool {
         self.undecided_bytes > 0
@@ -121,9 +126,6 @@ impl Backlog {
 
     /// Keeps a frame for a busy channel.
     pub fn keep_frame(&mut self, busy: &mut Busy, frame: Frame) {
-        if busy.failed && method_of(&frame) != Some(ChannelClose::IDS) {
-            return;
-        }
         busy.frames.push_back(detach(frame, &mut self.frame_bytes));
     }
 

@@ -1,6 +1,6 @@
 //! The channel numbers that a connection has in use, and the way from a queue's event to its channel.
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use warren_proto::ids::SessionRef;
 
 use super::Busy;
@@ -30,6 +30,8 @@ pub struct Channels {
     sessions: FxHashMap<SessionRef, u16>,
     /// Channels that had an incomplete message when they were last looked at, oldest first.
     assembling: Vec<u16>,
+    /// The busy and closed channels that had confirms or transactions when they were last open.
+    reporting: FxHashSet<u16>,
 }
 
 impl Channels {
@@ -83,6 +85,7 @@ impl Channels {
     /// Adds a new channel under a number that is not in use.
     pub fn open(&mut self, number: u16, channel: Channel) {
         self.sessions.insert(channel.session_id(), number);
+        self.reporting.remove(&number);
         self.occupy(number, Slot::Open(Box::new(channel)));
     }
 
@@ -90,6 +93,7 @@ impl Channels {
     pub fn lend(&mut self, number: u16, busy: impl FnOnce(&Channel) -> Busy) -> Option<Box<Channel>> {
         let Some(Slot::Open(channel)) = self.slots.remove(&number) else { return None };
         self.occupy(number, Slot::Busy(Box::new(busy(&channel))));
+        self.reporting.extend(channel.reports_outcomes().then_some(number));
         // Events must find the channel's slot while the operation owns the channel.
         self.sessions.extend(channel.session_ids().into_iter().map(|session| (session, number)));
         Some(channel)
@@ -99,6 +103,7 @@ impl Channels {
     pub fn begin_close(&mut self, number: u16, failed: bool) -> Option<Box<Channel>> {
         let Some(Slot::Open(channel)) = self.slots.remove(&number) else { return None };
         self.occupy(number, Slot::Busy(Box::new(Busy::closing(failed))));
+        self.reporting.extend(channel.reports_outcomes().then_some(number));
         self.sessions.retain(|_, of| *of != number);
         Some(channel)
     }
@@ -134,6 +139,11 @@ impl Channels {
             Slot::Open(channel) => Some(*channel),
             Slot::Busy(_) | Slot::Closing => None,
         })
+    }
+
+    /// Whether the client of a channel would notice that a publish was discarded.
+    pub fn reports_outcomes(&self, number: u16) -> bool {
+        self.get(number).map_or_else(|| self.reporting.contains(&number), Channel::reports_outcomes)
     }
 
     fn occupy(&mut self, number: u16, slot: Slot) {

@@ -7,6 +7,8 @@ pub struct Hangup {
     /// Set if the socket has ended while methods that the client sent before are unfinished.
     error: Option<FramedError>,
     has_released: bool,
+    /// The bytes that the connection had received when its held input was last searched for a close.
+    searched_at: u64,
 }
 
 impl Hangup {
@@ -24,6 +26,11 @@ impl Hangup {
     /// The error with which the connection ends, if its socket has.
     pub fn take_error(&mut self) -> Option<FramedError> {
         self.error.take()
+    }
+
+    /// Notes a search for a close. Returns false if nothing was `received` since the last one.
+    pub fn begin_search(&mut self, received: u64) -> bool {
+        std::mem::replace(&mut self.searched_at, received) != received
     }
 
     /// Whether the client has hung up while a publish was held, and the consumers of all channels have been released.
