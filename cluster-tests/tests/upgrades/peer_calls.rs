@@ -15,7 +15,7 @@ const NAMES: &str = "
     queues/order queues/repair queues/restarting queues/stopping recent-history/fetch recent-history/push secret/fingerprints
     standby/append standby/drains standby/outboxes standby/outflows standby/read streams/clients streams/endpoints
     streams/holes streams/read streams/status metadata.synced queues/results queues/configure mqtt/takeover
-    broker/evict-client
+    broker/evict-client connections/closing
     queues/backlogs mqtt/writing queues/discard-dead-letters
 ";
 

@@ -58,7 +58,7 @@ const SNAPSHOT_COPIES: u64 = 3;
 const FLAG_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long shutdown waits for client connections to close while no metadata write completes. Their commits
 /// finish first.
-const CLOSE_TIMEOUT: Duration = CloseReason::COMMIT_GRACE.saturating_add(Duration::from_secs(1));
+const CLOSE_TIMEOUT: Duration = CloseReason::TIMEOUT;
 
 /// The boot phase in which a node without data waits to form or join a cluster, possibly for ever.
 pub const DISCOVERY_PHASE: &str = "looking for the cluster";

@@ -73,7 +73,12 @@ pub async fn admit(
     node_limit: Option<usize>,
     slots: Option<&Slots>,
 ) -> Result<Admitted, Refusal> {
-    if let Some(limit) = node_limit.filter(|limit| broker.connections().len() >= *limit) {
+    // A client that reconnects at once may find its place taken by its former connection.
+    let reached_limit = || node_limit.filter(|limit| broker.connections().len() >= *limit);
+    if reached_limit().is_some() {
+        broker.router().await_closes_on(broker.router().me()).await;
+    }
+    if let Some(limit) = reached_limit() {
         return Err(Refusal::NodeLimit { limit });
     }
     broker.access().check_vhost_login(user, vhost).await.map_err(Refusal::VhostAccess)?;
@@ -92,7 +97,13 @@ pub async fn reserve(
 
     // Check this node's limits first, because checking the cluster-wide limits may ask every node.
     let slots = take_slots(slots)?;
-    let admission = broker.admit_connection(&user.name, vhost).await.map_err(Refusal::ClusterLimit)?;
+    let admission = match broker.admit_connection(&user.name, vhost).await {
+        Ok(admission) => admission,
+        Err(_) => {
+            broker.router().await_closes().await;
+            broker.admit_connection(&user.name, vhost).await.map_err(Refusal::ClusterLimit)?
+        }
+    };
     Ok(Admitted { admission, slots, backend_lag: user.backend_lag() })
 }
 

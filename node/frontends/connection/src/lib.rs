@@ -11,7 +11,7 @@
 //! | register | [`Admitted::register`] | describes the client |
 //! | publish | [`Gate::check`], [`Gate::admit`], [`Gate::changed`] | states its [`Demand`], and holds publishes back |
 //! | watch permissions | [`Registration::check_access`] | cancels what is no longer permitted |
-//! | drain | [`close_text`], [`Registration::unlist`], [`Registration::release_drain`] | ends its sessions, and tells the client |
+//! | drain | [`Registration::begin_close`], [`Transport::seal`], [`Registration::unlist`] | tells the client, takes its last publishes, and ends its sessions |
 //! | close | [`Transport::close`], dropping the [`Registration`] | |
 //!
 //! A [`Transport`] is a socket with an input and an output buffer. It is driven by readiness, so an idle connection

@@ -65,15 +65,22 @@ impl Registration {
         self.access.deadline()
     }
 
+    /// Makes a client that reconnects at once wait for this connection to be [unlisted](Self::unlist). Call it before
+    /// the client is told of a close whose sessions have yet to end.
+    pub fn begin_close(&self) {
+        self.broker.sessions().closing().insert(self.connection.id);
+    }
+
     /// Deletes the connection's exclusive queues, then takes it off the listings and limits. Await it after the
-    /// sessions have ended and before the client is told, so that a client that reconnects at once finds neither in its
-    /// way.
+    /// sessions have ended. Unless the close [has begun](Self::begin_close), tell the client only afterwards, so that
+    /// it finds neither in its way if it reconnects at once.
     pub fn unlist(&self) -> impl Future<Output = ()> + Send + use<> {
         let broker = Arc::clone(&self.broker);
         let id = self.connection.id;
         async move {
             broker.topology().delete_exclusive_queues(id).await;
             broker.connections().remove(id);
+            broker.sessions().closing().remove(id);
         }
     }
 

@@ -324,13 +324,27 @@ impl FramedSocket {
         }
     }
 
-    /// Sends the last frame, and closes the socket. `receipt` is the one that the client's last frame asked for.
-    pub async fn close(mut self, end: &End, receipt: Option<&[u8]>) {
+    /// Discards the remaining input, and returns the number of SENDs whose client would not notice that.
+    pub fn count_unread_sends(&mut self, version: Version) -> u64 {
+        let max_size = self.stomp.settings.max_frame_size;
+        self.transport.count_unread(|input| {
+            let frame = self.decoder.decode(input, max_size).ok()??;
+            let headers = frame.headers_in(version);
+            Some(frame.command() == b"SEND" && headers.get("receipt").or(headers.get("transaction")).is_none())
+        })
+    }
+
+    /// Tells the client why the connection ends. `receipt` is the one that the client's last frame asked for.
+    pub fn send_last_frame(&mut self, end: &End, receipt: Option<&[u8]>) {
         match (end, receipt) {
             (End::Fault(fault), _) => self.send_error(fault, receipt),
             (End::Disconnected, Some(id)) => self.send_receipt(id),
             (End::Disconnected, None) | (End::Lost(_), _) => {}
         }
+    }
+
+    /// Writes the remaining output, and closes the socket.
+    pub async fn close(mut self, end: &End) {
         let status = match end {
             End::Fault(Fault::Forced(CloseReason::Shutdown)) => CloseStatus::GoingAway,
             End::Fault(Fault::Frame(_)) => CloseStatus::ProtocolError,

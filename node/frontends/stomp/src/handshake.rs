@@ -71,7 +71,8 @@ pub async fn open(stomp: Arc<Stomp>, transport: Transport, framing: Framing) -> 
         }
         End::Lost(_) | End::Disconnected => {}
     }
-    socket.close(&end, None).await;
+    socket.send_last_frame(&end, None);
+    socket.close(&end).await;
     None
 }
 

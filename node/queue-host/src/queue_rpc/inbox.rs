@@ -75,6 +75,17 @@ pub enum CloseReason {
 impl CloseReason {
     /// How long a drain or a stop lets a connection finish the commits that it has begun.
     pub const COMMIT_GRACE: Duration = Duration::from_secs(5);
+    /// How long a connection takes publishes after it has announced its close, unless the client answers sooner.
+    pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+    /// How long a drain or a stop waits for a connection: for its commits, for the client's answer, and a moment for
+    /// its sessions to end.
+    pub const TIMEOUT: Duration =
+        Self::COMMIT_GRACE.saturating_add(Self::ANSWER_TIMEOUT).saturating_add(Duration::from_secs(1));
+
+    /// Whether the publishes that cross the close still have somewhere to go.
+    pub fn takes_publishes(&self) -> bool {
+        !matches!(self, CloseReason::VhostDeleted(_))
+    }
 
     /// Whether the close is part of planned maintenance, and so can wait for a commit that has begun.
     pub fn is_planned(&self) -> bool {

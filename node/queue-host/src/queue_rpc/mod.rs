@@ -4,6 +4,7 @@
 //! [`registry`] the session that an event is for.
 
 mod body;
+pub mod closing;
 mod commit;
 mod forwarder;
 mod home;

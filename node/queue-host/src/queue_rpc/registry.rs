@@ -13,6 +13,7 @@ use warren_memory::intake::SpoolDirectory;
 use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_raft::machine::EntryReader;
 
+use super::closing::ClosingConnections;
 use super::inbox;
 use super::pacing::Pacing;
 use crate::dead_letter::QueueDrops;
@@ -47,6 +48,7 @@ pub struct Sessions {
     queue_drops: QueueDrops,
     shards: [Mutex<FxHashMap<u64, EventSender>>; SHARDS],
     connections: Mutex<HashMap<u64, EventSender>>,
+    closing: ClosingConnections,
     /// The ids of the sessions that hold publishes for a queue that cannot be reached.
     holding: Mutex<FxHashSet<u64>>,
     is_stopping: AtomicBool,
@@ -72,6 +74,7 @@ impl Sessions {
             queue_drops: QueueDrops::default(),
             shards: std::array::from_fn(|_| Mutex::default()),
             connections: Mutex::default(),
+            closing: ClosingConnections::default(),
             holding: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             calls: Mutex::default(),
@@ -227,6 +230,12 @@ impl Sessions {
     /// The connection ended.
     pub fn disconnect(&self, connection: u64) {
         self.connections.lock().remove(&connection);
+        self.closing.remove(connection);
+    }
+
+    /// The connections whose close the broker has announced.
+    pub fn closing(&self) -> &ClosingConnections {
+        &self.closing
     }
 
     /// Asks one connection to close. False if there is none of that id.

@@ -88,6 +88,7 @@ impl QueueRouter {
     /// Registers the peer calls that concern this node's sessions.
     pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
         self.register_stop_calls(calls);
+        self.register_closing_call(calls);
         TIME_LEFT.serve(calls, self, |router, claim| async move { Ok(router.takeover_time_left(&claim)) });
         IS_WRITING.serve(calls, self, |router, claim| async move { Ok(router.is_takeover_writing(&claim)) });
     }

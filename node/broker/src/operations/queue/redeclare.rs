@@ -71,7 +71,11 @@ impl Topology {
             tracing::info!(queue = &*existing.name, vhost, "replacing a transient queue whose node has ended");
         } else if let Err(conflict) = self.check_equivalent(cx, &existing, kind, spec) {
             // A conflict with a queue that is about to be deleted does not count.
-            let grace = if self.check_exclusive(cx, &existing).is_err() { OWNER_GRACE } else { Duration::ZERO };
+            let mut grace = Duration::ZERO;
+            if let Some(owner) = existing.exclusive_owner.filter(|_| self.check_exclusive(cx, &existing).is_err()) {
+                self.router.await_close_of(owner.node, owner.connection).await;
+                grace = OWNER_GRACE;
+            }
             let deadline = Instant::now() + grace;
             while !self.lost_its_owner(&existing) && !self.router.is_being_deleted(target).await {
                 if Instant::now() >= deadline && !self.queue_transport.is_being_evicted(target) {
@@ -79,12 +83,27 @@ impl Topology {
                 }
                 tokio::time::sleep(OWNER_POLL).await;
             }
-        } else if let Some(declared) = self.renew(target, spec).await? {
+        } else if let Some(declared) = self.renew_after_closes(target, spec).await? {
             return Ok(Some(declared));
         }
 
         in_line_of(Some(Arc::clone(&existing.vhost)), self.delete_queue(&existing)).await?;
         Ok(None)
+    }
+
+    /// The last consumer of an auto-delete queue may belong to the client's former connection. Its end would delete the
+    /// queue right after this declare.
+    async fn renew_after_closes(
+        &self,
+        target: &QueueTarget,
+        spec: &QueueSpec,
+    ) -> Result<Option<QueueDeclared>, BrokerError> {
+        let declared = self.renew(target, spec).await?;
+        if !spec.auto_delete || spec.exclusive || declared.as_ref().is_none_or(|declared| declared.consumers == 0) {
+            return Ok(declared);
+        }
+        self.router.await_closes().await;
+        self.renew(target, spec).await
     }
 
     async fn renew(&self, target: &QueueTarget, spec: &QueueSpec) -> Result<Option<QueueDeclared>, BrokerError> {

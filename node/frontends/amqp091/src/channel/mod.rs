@@ -179,6 +179,11 @@ impl Channel {
         self.assembly.received()
     }
 
+    /// Whether a publish has begun, and its content is incomplete.
+    pub fn is_assembling(&self) -> bool {
+        self.assembly.is_pending()
+    }
+
     /// Whether a commit has yet to read publishes from disk.
     pub fn is_transaction_on_disk(&self) -> bool {
         self.session.is_transaction_on_disk()

@@ -3,6 +3,7 @@
 //! The parts of its state are in [`state`], each with private fields. The other modules are steps of the loop.
 
 mod access;
+mod announce;
 mod busy;
 mod close;
 mod events;
@@ -28,12 +29,15 @@ use super::framed_socket::{FLUSH_AT, FramedError, FramedSocket, HIGH_WATER, Wake
 use super::handshake::Opened;
 use crate::channel::{Channel, Context, Step};
 use crate::settings::Settings;
+use announce::AnnouncedClose;
 use state::{BackPressure, Backlog, Batch, Channels, Hangup, HeldFrames, Operations, Slot, TICK, Ticker};
 
 /// How the connection is to end.
 pub enum End {
     /// The client sent `connection.close`.
     ClosedByClient,
+    /// The client has answered the close that the server announced.
+    Answered,
     /// The server closes it with this error.
     Error(ProtocolError),
     /// The socket is gone.
@@ -70,6 +74,7 @@ pub struct Running {
     backlog: Backlog,
     hangup: Hangup,
     deferred_close: Option<Box<DeferredClose>>,
+    announced: Option<Box<AnnouncedClose>>,
     held: HeldFrames,
     /// Armed for the frames that were last taken from the socket.
     gate: Gate,
@@ -87,7 +92,7 @@ impl OpenConnection for Running {
 
     async fn close(self: Box<Self>, end: End) {
         let connection = Arc::clone(self.registration.connection());
-        let was_lost = matches!(end, End::Lost(_));
+        let was_lost = matches!(end, End::Lost(_)) && self.announced.is_none();
         super::log_end(&connection.info, self.finish(end).await, was_lost);
     }
 }
@@ -131,6 +136,7 @@ impl Running {
             backlog: Backlog::default(),
             hangup: Hangup::default(),
             deferred_close: None,
+            announced: None,
             held: HeldFrames::default(),
             gate,
             back_pressure: BackPressure::default(),
@@ -163,7 +169,11 @@ impl Running {
                 continue;
             }
 
-            self.check_deferred_close()?;
+            if self.deferred_close.is_some() {
+                self.check_deferred_close()?;
+                armed = self.arm(timer.as_mut(), armed);
+            }
+            self.check_announced_close()?;
 
             // A connection whose socket has ended lasts until its last method has finished, and its last publish
             // is admitted.
@@ -231,7 +241,8 @@ impl Running {
     fn arm(&self, timer: Pin<&mut Sleep>, armed: Option<Instant>) -> Option<Instant> {
         let next = Instant::now() + self.ticker.interval();
         let close_at = self.deferred_close.as_ref().map(|close| close.deadline);
-        let due = [self.framed.heartbeat.deadline(), close_at, self.registration.access_expiry()]
+        let answer_by = self.announced.as_ref().map(|close| close.deadline);
+        let due = [self.framed.heartbeat.deadline(), close_at, answer_by, self.registration.access_expiry()]
             .into_iter()
             .flatten()
             .fold(next, Instant::min);
@@ -247,6 +258,9 @@ impl Running {
         self.framed.transport.count_frame();
         if frame.channel == 0 {
             return self.connection_frame(frame);
+        }
+        if self.is_too_late(&frame) {
+            return Ok(());
         }
         let number = frame.channel;
         if self.backlog.is_parked(number) {
@@ -435,6 +449,10 @@ impl Running {
                 Err(End::ClosedByClient)
             }
             Method::ConnectionUpdateSecret(update) => self.update_secret(update),
+            Method::ConnectionCloseOk(_) if self.announced.is_some() => {
+                self.end_batch()?;
+                Err(End::Answered)
+            }
             // The server has sent no close, so a stray reply is ignored.
             Method::ConnectionCloseOk(_) => Ok(()),
             other => {

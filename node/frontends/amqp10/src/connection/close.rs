@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use warren_broker::CloseReason;
 use warren_connection::websocket::CloseStatus;
 use warren_connection::{close_text, log_client};
-use warren_proto::amqp10::Close;
+use warren_proto::amqp10::{Close, Frame, FrameKind, Performative};
 
 use super::End;
 use super::running::Running;
@@ -18,8 +18,8 @@ use crate::fault::Fault;
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Running {
-    pub(super) fn forced(&self, reason: CloseReason) -> End {
-        Fault::new(self.cx.settings.tuning.forced_close_condition.clone(), close_text(&reason)).into()
+    pub(super) fn forced(&self, reason: CloseReason) -> Fault {
+        Fault::new(self.cx.settings.tuning.forced_close_condition.clone(), close_text(&reason))
     }
 
     pub(super) async fn finish(&mut self, end: End) {
@@ -38,7 +38,12 @@ impl Running {
         self.sessions.drain().filter_map(|(_, session)| session).for_each(|session| session.end(&mut self.io));
         self.io.transport.release_intake();
         let _ = timeout(TEARDOWN_TIMEOUT, std::mem::take(&mut self.io.operations).count()).await;
-        if matches!(end, End::Lost(_)) {
+        // A client that has reconnected waits until the connection is unlisted, and then claims the container id.
+        if self.announced.is_some() {
+            self.claim = None;
+        }
+        let is_lost = matches!(end, End::Lost(_));
+        if is_lost {
             self.io.transport.release_socket_during(self.registration.unlist()).await;
         } else {
             self.registration.unlist().await;
@@ -47,7 +52,9 @@ impl Running {
         self.claim = None;
 
         let client = &self.cx.connection.info;
+        let awaits_answer = matches!(end, End::Error(_) | End::NotAdmitted(_));
         let fault = match end {
+            _ if let Some(close) = self.announced.take() => Some(close.fault),
             End::Lost(error) => return log_client!(warn, client, %error, "connection lost"),
             End::Closed => None,
             End::Error(fault) | End::NotAdmitted(fault) => Some(fault),
@@ -61,7 +68,11 @@ impl Running {
             }
             None => log_client!(info, client, "connection closed"),
         }
+        if is_lost {
+            return;
+        }
 
+        // The transport discards this if the close was announced.
         self.io.oversized = None;
         self.io.send(0, &Close { error: fault.as_ref().map(Fault::error) });
         let transport = &mut self.io.transport;
@@ -70,9 +81,30 @@ impl Running {
         }
 
         self.registration.release_drain();
-        if fault.is_some() {
-            await_close(transport, self.cx.settings.max_frame_size).await;
+        if awaits_answer {
+            self.discard_until_close().await;
         }
-        transport.close(CloseStatus::Normal).await;
+        self.io.transport.close(CloseStatus::Normal).await;
+    }
+
+    /// Counts the pre-settled messages among the discarded frames. The sender of any other notices the missing outcome.
+    async fn discard_until_close(&mut self) {
+        let sessions = self.cx.broker.sessions();
+        let mut is_settled = false;
+        let mut count = |performative: &Performative<'_>| {
+            let Performative::Transfer(transfer) = performative else { return };
+            is_settled |= transfer.settled == Some(true);
+            if !transfer.more && std::mem::take(&mut is_settled) {
+                sessions.count_dropped_publishes(1);
+            }
+        };
+
+        let mut rest = self.unhandled.as_ref().map_or(&[][..], |unhandled| &unhandled.buffer[..]);
+        while let Ok(Some(Frame { body, .. })) = Frame::read(&mut rest, FrameKind::Amqp, u32::MAX) {
+            if let Ok((performative, _)) = Performative::decode(body) {
+                count(&performative);
+            }
+        }
+        await_close(&mut self.io.transport, self.cx.settings.max_frame_size, count).await;
     }
 }

@@ -133,6 +133,7 @@ impl Running {
             self.io.transport.count_frame();
             let (performative, payload) = Performative::decode(body)?;
             match &performative {
+                _ if self.is_too_late(&performative) => {}
                 Performative::Close(_) => return Err(End::Closed),
                 Performative::Open(_) => return Err(Fault::new(condition::ILLEGAL_STATE, "open was sent twice").into()),
                 _ if channel > channel_max => {

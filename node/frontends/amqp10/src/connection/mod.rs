@@ -1,5 +1,6 @@
 //! One connection: a task that reads, handles and writes.
 
+mod announce;
 mod close;
 mod frames;
 mod hangup;

@@ -71,7 +71,7 @@ pub async fn open(
     }
     flush(transport).await?;
     if opened.is_err() {
-        await_close(transport, settings.initial_frame_max).await;
+        await_close(transport, settings.initial_frame_max, |_| {}).await;
     }
     opened
 }
@@ -143,7 +143,15 @@ async fn claim_container(
     let replaces = properties.get(ENFORCEMENT_POLICY).and_then(FieldValue::as_int) == Some(CLOSE_EXISTING);
     let on_conflict = if replaces { OnConflict::Replace } else { OnConflict::Refuse };
 
-    broker.claim_client(&info.vhost, container_id, &info.user, on_conflict).await.ok_or_else(|| {
+    let claim_once = || broker.claim_client(&info.vhost, container_id, &info.user, on_conflict);
+    let mut claim = claim_once().await;
+    if claim.is_none() {
+        // The other connection may be this client's former one, which the broker is closing.
+        broker.router().await_closes().await;
+        claim = claim_once().await;
+    }
+
+    claim.ok_or_else(|| {
         let fault = Fault::invalid(format!("container-id '{container_id}' has a connection already"));
         fault.with_info(|info| info.entry(Symbol("invalid-field"), Symbol("container-id")))
     })

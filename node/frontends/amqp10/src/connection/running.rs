@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use warren_broker::access::Revoked;
 use warren_broker::intake::Held;
 use warren_broker::limits::ClientClaim;
+use warren_broker::queue_rpc::protocol::QueueEvent;
 use warren_broker::{Broker, EventReceiver, SessionEvent, operations};
 use warren_connection::{Blocking, Demand, Gate, Registration, Transport};
 use warren_proto::amqp10::{EMPTY_FRAME, condition};
@@ -17,6 +18,7 @@ use warren_proto::egress::FrameSink as _;
 use warren_proto::ids::SessionRef;
 
 use super::End;
+use super::announce::AnnouncedClose;
 use super::frames::Unhandled;
 use super::open::{Opened, replaced};
 use crate::context::Context;
@@ -62,6 +64,7 @@ pub struct Running {
     /// The client left while frames waited, so they no longer wait for queues.
     pub(super) has_hung_up: bool,
     pub(super) alarm: bool,
+    pub(super) announced: Option<Box<AnnouncedClose>>,
     events: EventReceiver,
     idle_timeout: Option<Duration>,
     /// Time to the next tick; zero if something has happened since the last.
@@ -102,6 +105,7 @@ impl Running {
             unhandled: None,
             has_hung_up: false,
             alarm: false,
+            announced: None,
             events,
             idle_timeout,
             pause: Duration::ZERO,
@@ -118,6 +122,7 @@ impl Running {
         loop {
             self.check_access()?;
             self.flush()?;
+            self.check_announced_close()?;
             let resumes = self.can_resume();
             let reading = self.apply_back_pressure();
 
@@ -261,6 +266,9 @@ impl Running {
             // The event may have a message that was published after this batch began, and after a permission ended.
             self.check_access()?;
             match event {
+                // Nothing can be sent behind the close. The queue requeues the delivery when the session ends.
+                SessionEvent::Queue(to)
+                    if self.announced.is_some() && matches!(to.event, QueueEvent::Deliver { .. }) => {}
                 SessionEvent::Queue(to) => self.with_owner(to.session, |session, io| session.event(to, io)),
                 SessionEvent::Missed { session, group } => self.with_owner(session, |session, _| {
                     session.missed(group);
@@ -270,7 +278,8 @@ impl Running {
                     self.sessions.values_mut().flatten().for_each(|session| session.node_up(node));
                     self.note_activity();
                 }
-                SessionEvent::Close(reason) => return Err(self.forced(reason)),
+                SessionEvent::Close(reason) if reason.takes_publishes() => self.announce_close(reason),
+                SessionEvent::Close(reason) => return Err(self.forced(reason).into()),
             }
             let has_room = left > 0 && self.io.transport.output.len() < FLUSH_AT;
             let Some(next) = has_room.then(|| self.events.try_recv()).flatten() else { break };
@@ -342,7 +351,7 @@ impl Running {
         let changed = match self.registration.check_access(&self.cx.caller) {
             Ok(changed) => changed,
             Err(why @ Revoked::Expired) => return Err(Fault::new(condition::UNAUTHORIZED_ACCESS, why).into()),
-            Err(Revoked::Closed(reason)) => return Err(self.forced(reason)),
+            Err(Revoked::Closed(reason)) => return Err(self.forced(reason).into()),
         };
         if changed {
             self.with_all(|session, io| session.check_links(changed, io));
@@ -367,8 +376,8 @@ impl Running {
     }
 
     fn next_tick(&self) -> Instant {
-        let expiry = self.registration.access_expiry();
-        self.deadlines().into_iter().flatten().chain(expiry).fold(Instant::now() + self.pause.max(TICK), Instant::min)
+        let others = [self.registration.access_expiry(), self.announced.as_ref().map(|close| close.deadline)];
+        self.deadlines().into_iter().chain(others).flatten().fold(Instant::now() + self.pause.max(TICK), Instant::min)
     }
 
     fn tick(&mut self) -> Result<(), End> {

@@ -58,12 +58,16 @@ fn take_body(input: &mut BytesMut, kind: FrameKind, max_size: u32) -> Result<Opt
     }
 }
 
-/// Discards frames up to the client's `close`, for a bounded time.
-pub async fn await_close(transport: &mut Transport, max_size: u32) {
+/// Discards frames up to the client's `close`, for a bounded time. Each is shown to `discarded`.
+pub async fn await_close(transport: &mut Transport, max_size: u32, mut discarded: impl FnMut(&Performative<'_>)) {
     let discard = async {
-        while let Ok(body) = read_frame(transport, FrameKind::Amqp, max_size).await
-            && !matches!(Performative::decode(&body), Ok((Performative::Close(_), _)))
-        {}
+        while let Ok(body) = read_frame(transport, FrameKind::Amqp, max_size).await {
+            match Performative::decode(&body) {
+                Ok((Performative::Close(_), _)) => return,
+                Ok((performative, _)) => discarded(&performative),
+                Err(_) => {}
+            }
+        }
     };
     let _ = timeout(CLOSE_TIMEOUT, discard).await;
 }

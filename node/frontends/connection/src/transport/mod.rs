@@ -1,6 +1,7 @@
 //! A client's byte stream, with or without WebSocket framing. An idle one holds no buffers.
 
 mod carrier;
+mod closing;
 mod intake;
 mod options;
 #[cfg(test)]
@@ -96,6 +97,8 @@ pub struct Transport {
     slice: TimeSlice,
     /// Output is discarded. Input is still read: a client may publish and leave without reading.
     muted: bool,
+    /// While the output is [sealed](Self::seal), how many of its bytes are still to be written.
+    sealed_len: Option<usize>,
 }
 
 impl Transport {
@@ -127,6 +130,7 @@ impl Transport {
             reserved: 0,
             slice: TimeSlice::default(),
             muted: false,
+            sealed_len: None,
         }
     }
 
@@ -393,6 +397,7 @@ impl Transport {
     /// Writes what the socket takes now, or one fragment of a compressed message, and returns the number of bytes. An
     /// error [mutes](Self::mute) the transport.
     pub fn try_write(&mut self) -> io::Result<usize> {
+        self.drop_output_behind_seal();
         let mut total = 0;
         let mut blocked = false;
         let mut failure = None;
@@ -425,6 +430,7 @@ impl Transport {
         if self.muted {
             self.output = Egress::new();
         }
+        self.sealed_len = self.sealed_len.map(|_| self.output.len());
         self.traffic.pending.store(self.output.len() as u64, Relaxed);
         failure.map_or(Ok(total), Err)
     }

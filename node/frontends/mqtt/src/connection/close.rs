@@ -8,7 +8,7 @@ use warren_broker::mqtt::client_ids::ClientIdGuard;
 use warren_connection::{Transport, log_client};
 use warren_metastore::machine::Write;
 use warren_proto::egress::FrameSink;
-use warren_proto::mqtt::{Properties, Reason, Version, write};
+use warren_proto::mqtt::{Frame, Properties, Reason, Version, kind, write};
 
 use super::Connection;
 use super::waiting::unless_taken_over;
@@ -42,13 +42,21 @@ impl Connection {
         {
             tracing::warn!(client_id = &*self.client_id, reason = fault.text, "will not published");
         }
+
+        let mqtt = Arc::clone(&self.mqtt);
+        let close_socket = move |mut transport: Transport| {
+            if [Reason::SERVER_SHUTTING_DOWN, Reason::ADMINISTRATIVE_ACTION].contains(&reason) {
+                count_unread_publishes(&mqtt, &mut transport);
+            }
+            close(transport, reason)
+        };
         // Normally the session is saved before the socket closes, so that a client that reconnects finds it. If many
         // sessions wait to be saved, close at once: the claim on the client identifier still makes a new connection
         // wait for the save.
         if self.writes.closing.is_busy() {
-            self.release_while(move |transport| close(transport, reason)).await;
+            self.release_while(close_socket).await;
         } else {
-            close(self.release().await, reason).await;
+            close_socket(self.release().await).await;
         }
     }
 
@@ -156,6 +164,18 @@ impl Connection {
         let saved = self.record.save(&mut self.flows);
         saved.into_iter().chain(sessions::change_expiry(self.queues.both(), self.record.expiry())).collect()
     }
+}
+
+/// Counts the QoS 0 publishes that have crossed the broker's close. With a higher QoS, the client notices the missing
+/// acknowledgement.
+fn count_unread_publishes(mqtt: &Mqtt, transport: &mut Transport) {
+    // The flags DUP and RETAIN are masked out, which leaves the packet's type and its QoS.
+    const TYPE_AND_QOS: u8 = 0b1111_0110;
+    let unread = transport.count_unread(|input| {
+        let frame = Frame::split(input, mqtt.settings.max_packet_size).ok()??;
+        Some(frame.kind & TYPE_AND_QOS == kind::PUBLISH)
+    });
+    mqtt.broker.sessions().count_dropped_publishes(unread);
 }
 
 /// Resolves once the majority is lost, if a successor or the node's stop waits for this connection.

@@ -26,20 +26,36 @@ impl Connection {
         log_end(&self.registration.connection().info, &end);
         self.closing = true;
         self.transactions = Default::default();
-        self.socket.transport.input = BytesMut::new();
+        let is_forced = matches!(end, End::Fault(Fault::Forced(_)));
+        if !is_forced {
+            self.socket.transport.input = BytesMut::new();
+        }
         self.socket.transport.release_intake();
         // Wait briefly for outstanding receipts. Each one saves the client from sending a message again.
         let _ = self.wait_until(GRACE, |this| this.receipts.is_empty()).await;
-        let Connection { mut socket, session, registration, last_receipt, .. } = *self;
-        // Close the session before the socket, so that a client that reconnects at once finds its messages back in
-        // their queues.
+        let Connection { mut socket, session, registration, last_receipt, state, .. } = *self;
+
+        // A client without receipts goes on sending until it is told, so a close that it cannot foresee comes first.
+        // Otherwise the session ends first, so that a client that reconnects at once finds its messages back in their
+        // queues.
+        if is_forced {
+            registration.begin_close();
+            socket.send_last_frame(&end, last_receipt.as_deref());
+            socket.write();
+        }
         let _ = socket.while_waiting(timeout(TEARDOWN_TIMEOUT, session.close())).await;
         if matches!(end, End::Lost(_)) {
             socket.transport.release_socket_during(registration.unlist()).await;
         } else {
             socket.while_waiting(registration.unlist()).await;
         }
-        socket.close(&end, last_receipt.as_deref()).await;
+
+        if is_forced {
+            registration.broker().sessions().count_dropped_publishes(socket.count_unread_sends(state.version));
+        } else {
+            socket.send_last_frame(&end, last_receipt.as_deref());
+        }
+        socket.close(&end).await;
     }
 }
 

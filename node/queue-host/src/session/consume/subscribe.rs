@@ -58,7 +58,14 @@ impl Consuming {
     ) -> Result<(), BrokerError> {
         let tag = spec.tag.clone();
         let (number, request) = self.add_consumer(driver, reporting, target, spec, None);
-        let failure = match driver.call(target, &[], request).await {
+        let mut reply = driver.call(target, &[], request.clone()).await;
+        if matches!(reply, Ok((_, QueueReply::ExclusiveUse))) {
+            // The other consumer may belong to this client's former connection.
+            driver.router.await_closes().await;
+            reply = driver.call(target, &[], request).await;
+        }
+
+        let failure = match reply {
             Ok((leader, QueueReply::Attached { key, .. })) => {
                 // The session must know which node to ask if it misses the first delivery.
                 if let Some(stream) = driver.streams.get_mut(&target.group) {

@@ -13,7 +13,7 @@ use crate::wire::Request;
 use crate::{Actor, Code, Error, Process, ProcessFuture, Result};
 
 /// How long clients may take to complete the close handshake. Their commits finish first.
-const CLOSE_TIMEOUT: Duration = CloseReason::COMMIT_GRACE.saturating_add(Duration::from_secs(1));
+const CLOSE_TIMEOUT: Duration = CloseReason::TIMEOUT;
 /// How long a connection stays open while it is behind an authorisation backend. It exceeds the default timeout of an
 /// HTTP check, and still lets a drain end within the 30 s that the chart's stop hook gives it.
 const BACKEND_GRACE: Duration = Duration::from_secs(20);

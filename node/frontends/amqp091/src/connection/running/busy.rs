@@ -10,7 +10,8 @@ use tracing::warn;
 use warren_broker::policy::settings::Setting;
 use warren_connection::log_client;
 use warren_proto::amqp091::{
-    ChannelClose, ChannelCloseOk, ConnectionClose, Frame, FrameSink, Method, ProtocolError, QueueDeclare, TxCommit,
+    ChannelClose, ChannelCloseOk, ConnectionClose, ConnectionCloseOk, Frame, FrameSink, Method, ProtocolError,
+    QueueDeclare, TxCommit,
 };
 
 use super::state::{Busy, Completion, Done, Late, Slot};
@@ -27,7 +28,9 @@ impl Running {
         match frame.channel {
             number if self.operations.updates_secret() || awaits_backend(number) => true,
             // `connection.close` waits until all earlier methods have taken effect.
-            0 => method_of(frame) == Some(ConnectionClose::IDS),
+            0 if method_of(frame) == Some(ConnectionClose::IDS) => true,
+            // The answer to the server's close waits only if frames, which may be publishes, wait for those methods.
+            0 => method_of(frame) == Some(ConnectionCloseOk::IDS) && self.backlog.frame_bytes() > 0,
             number => {
                 self.backlog.is_full(self.framed.transport.is_short_of_buffers())
                     && (self.backlog.is_parked(number) || matches!(self.channels.slot(number), Some(Slot::Busy(_))))

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 use warren_broker::CloseReason;
 use warren_connection::{close_text, log_client};
+use warren_env::time::Instant;
 use warren_proto::amqp091::{ConnectionClose, ConnectionCloseOk, Frame, ProtocolError, ReplyCode};
 
 use super::state::Slot;
@@ -15,20 +16,19 @@ use crate::connection::framed_socket::{FramedError, FramedSocket};
 
 /// How long the close handshake may take, if the heartbeat interval is not shorter.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a client may take to read up to the server's `connection.close`. Shorter than a drain or a shutdown waits.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Running {
     /// Ends the channels, then runs the close handshake for a bounded time.
     pub(super) async fn finish(mut self: Box<Self>, end: End) -> Result<(), FramedError> {
         let client = &self.registration.connection().info;
-        match &end {
-            // A stop, a drain or an operator's command is not the client's fault.
-            End::Error(error) if error.code == ReplyCode::ConnectionForced => {
+        match (&self.announced, &end) {
+            (Some(close), _) => log_client!(info, client, error = %close.error, "connection closed with an error"),
+            // A deleted user or virtual host is not the client's fault.
+            (None, End::Error(error)) if error.code == ReplyCode::ConnectionForced => {
                 log_client!(info, client, %error, "connection closed with an error")
             }
-            End::Error(error) => log_client!(error, client, %error, "connection closed with an error"),
-            End::ClosedByClient | End::Lost(_) => {}
+            (None, End::Error(error)) => log_client!(error, client, %error, "connection closed with an error"),
+            (None, End::ClosedByClient | End::Answered | End::Lost(_)) => {}
         }
 
         let outcome = self.close_handshake(end).await;
@@ -47,11 +47,23 @@ impl Running {
         self.framed.throttled = false;
         self.framed.parsing = true;
         self.framed.transport.release_intake();
+        self.framed.transport.unseal();
+
+        let answer_by = self.announced.take().map(|close| close.deadline);
+        if answer_by.is_some() || matches!(end, End::Error(_)) {
+            self.count_unhandled();
+        }
 
         // The sessions end in a task of their own, which finishes even if the socket breaks meanwhile.
         let mut ending = tokio::spawn(self.end_sessions());
         let end = match end {
             End::Lost(_) => end,
+            // Not even a heartbeat may follow an announced close.
+            _ if answer_by.is_some() => {
+                let _ = self.framed.try_flush();
+                let _ = (&mut ending).await;
+                end
+            }
             _ => self.framed.while_waiting(&mut ending).await.map_or_else(End::Lost, |_| end),
         };
 
@@ -60,9 +72,13 @@ impl Running {
                 self.framed.send_close_ok();
                 timeout(self.close_timeout(), self.framed.flush()).await.unwrap_or(Ok(()))
             }
+            End::Answered => Ok(()),
             End::Error(error) => {
-                self.framed.send(0, &close_method(&error).into());
-                self.await_close_ok(&error).await
+                let deadline = answer_by.unwrap_or_else(|| {
+                    self.framed.send(0, &close_method(&error).into());
+                    Instant::now() + CloseReason::ANSWER_TIMEOUT
+                });
+                self.await_close_ok(&error, deadline).await
             }
             End::Lost(error) => {
                 self.framed.transport.release_socket_during(ending).await;
@@ -71,13 +87,19 @@ impl Running {
         }
     }
 
-    /// Ends the connection if a drain or a stop has asked for that, and no commit or publish is worth waiting for.
-    pub(super) fn check_deferred_close(&self) -> Result<(), End> {
-        let Some(close) = &self.deferred_close else { return Ok(()) };
-        let is_committing = |number| self.channels.get(number).is_some_and(Channel::is_committing);
-        // The client may have closed in order behind a publish that waits for its permission check.
-        let is_unfinished = self.backlog.parked().any(is_committing) || self.channels.slots().any(Slot::awaits_backend);
-        if close.is_due(is_unfinished) { Err(forced(&close.reason).into()) } else { Ok(()) }
+    /// Counts the publishes that were read and will not be handled: the incomplete ones, and those that wait.
+    fn count_unhandled(&self) {
+        for slot in self.channels.slots() {
+            match slot {
+                Slot::Open(channel) if channel.is_assembling() && !channel.reports_outcomes() => {
+                    self.context.broker.sessions().count_dropped_publishes(1);
+                }
+                Slot::Busy(busy) => busy.frames().for_each(|frame| self.count_discarded(frame)),
+                Slot::Open(_) | Slot::Closing => {}
+            }
+        }
+        self.backlog.frames().for_each(|frame| self.count_discarded(frame));
+        self.held.iter().for_each(|frame| self.count_discarded(&frame));
     }
 
     fn close_timeout(&self) -> Duration {
@@ -109,7 +131,8 @@ impl Running {
         }
     }
 
-    async fn await_close_ok(&mut self, error: &ProtocolError) -> Result<(), FramedError> {
+    /// A drain or a stop waits for the client to read up to the close, but only until `deadline`.
+    async fn await_close_ok(&mut self, error: &ProtocolError, deadline: Instant) -> Result<(), FramedError> {
         // After a framing error no reply can be recognised. An error in a method's arguments has a class, and leaves
         // the framing intact.
         let unreadable = error.code == ReplyCode::FrameError && error.class_id == 0;
@@ -118,10 +141,10 @@ impl Running {
         let mut held =
             self.held.take().into_iter().flat_map(|(first, rest)| std::iter::once(first).chain(rest.flatten()));
         if held.any(|frame| ends_handshake(&frame, &mut self.framed)) {
-            return timeout(READ_TIMEOUT, self.framed.flush()).await.unwrap_or(Ok(()));
+            return timeout(CloseReason::ANSWER_TIMEOUT, self.framed.flush()).await.unwrap_or(Ok(()));
         }
 
-        if let Ok(outcome) = timeout(READ_TIMEOUT, read_close_ok(&mut self.framed, unreadable)).await {
+        if let Ok(outcome) = timeout_at(deadline, self.read_close_ok(unreadable)).await {
             return outcome;
         }
         if unreadable || !self.framed.transport.output.is_empty() {
@@ -131,22 +154,23 @@ impl Running {
         // Keep the socket open for the rest of the close timeout, so that a slow client can still read the reason. A
         // node that is draining need not wait for this connection any longer.
         self.registration.release_drain();
-        let rest = self.close_timeout().saturating_sub(READ_TIMEOUT);
-        timeout(rest, read_close_ok(&mut self.framed, false)).await.unwrap_or(Ok(()))
+        let rest = self.close_timeout().saturating_sub(CloseReason::ANSWER_TIMEOUT);
+        timeout(rest, self.read_close_ok(false)).await.unwrap_or(Ok(()))
     }
-}
 
-/// Writes the remaining output and reads up to the client's reply. Never returns after input that cannot be framed.
-async fn read_close_ok(framed: &mut FramedSocket, unreadable: bool) -> Result<(), FramedError> {
-    if !unreadable {
-        while let Ok(frame) = framed.read_frame().await? {
-            if ends_handshake(&frame, framed) {
-                return framed.flush().await;
+    /// Writes the remaining output and reads up to the client's reply. Never returns after input that cannot be framed.
+    async fn read_close_ok(&mut self, unreadable: bool) -> Result<(), FramedError> {
+        if !unreadable {
+            while let Ok(frame) = self.framed.read_frame().await? {
+                if ends_handshake(&frame, &mut self.framed) {
+                    return self.framed.flush().await;
+                }
+                self.count_discarded(&frame);
             }
         }
+        self.framed.flush().await?;
+        std::future::pending().await
     }
-    framed.flush().await?;
-    std::future::pending().await
 }
 
 /// Whether the frame is `connection.close-ok`, or a `connection.close` that crossed the server's. That one is replied

@@ -58,11 +58,13 @@ impl Running {
                 }
                 Ok(())
             }
+            SessionEvent::Close(reason) if !reason.takes_publishes() => Err(End::Error(forced(&reason))),
+            SessionEvent::Close(_) if self.announced.is_some() => Ok(()),
             SessionEvent::Close(reason) if reason.is_planned() => {
                 self.deferred_close.get_or_insert_with(|| DeferredClose::new(reason));
                 self.check_deferred_close()
             }
-            SessionEvent::Close(reason) => Err(End::Error(forced(&reason))),
+            SessionEvent::Close(reason) => self.announce_close(&reason),
         }
     }
 

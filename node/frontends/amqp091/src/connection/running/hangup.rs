@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
-use warren_proto::amqp091::{ChannelClose, ConnectionClose, Frame, FrameKind, Method};
+use warren_proto::amqp091::{ChannelClose, ConnectionClose, ConnectionCloseOk, Frame, FrameKind, Method};
 
 use super::state::Slot;
 use super::{End, FramedError, Running, method_of};
@@ -58,12 +58,17 @@ impl Running {
     /// already, and the node's backlog of closed channels keeps them.
     pub(super) fn check_held_close(&mut self) {
         let holds_publishes = |slot: &Slot| matches!(slot, Slot::Open(channel) if channel.holds_publishes());
-        let is_stuck = self.back_pressure.awaits_queues() && self.channels.slots().any(holds_publishes);
+        // After the server's close there is no time to wait even for a queue that is only slow.
+        let is_stuck = self.back_pressure.awaits_queues()
+            && (self.announced.is_some() || self.channels.slots().any(holds_publishes));
         if !is_stuck || !self.hangup.begin_search(self.framed.transport.traffic().received.load(Relaxed)) {
             return;
         }
 
-        let is_close = |frame: &Frame| matches!(method_of(frame), Some(ChannelClose::IDS | ConnectionClose::IDS));
+        let is_close = |frame: &Frame| match method_of(frame) {
+            Some(ConnectionCloseOk::IDS) => self.announced.is_some(),
+            ids => matches!(ids, Some(ChannelClose::IDS | ConnectionClose::IDS)),
+        };
         let closing: FxHashSet<u16> = self.unhandled_frames().filter(is_close).map(|frame| frame.channel).collect();
         for (number, channel) in self.channels.iter_mut() {
             if closing.contains(&number) || closing.contains(&0) {

@@ -47,6 +47,11 @@ impl Busy {
         Busy { failed, ..Busy::default() }
     }
 
+    /// The frames that wait for the channel.
+    pub fn frames(&self) -> impl Iterator<Item = &Frame> {
+        self.frames.iter()
+    }
+
     /// Whether the frame is dropped, because the channel is closing with an error.
     pub fn discards(&self, frame: &Frame) -> bool {
         self.failed && method_of(frame) != Some(ChannelClose::IDS)

@@ -135,8 +135,11 @@ impl Channels {
     /// Empties all slots, and returns the open channels. Dropping the busy slots aborts their operations.
     pub fn drain(&mut self) -> impl Iterator<Item = Channel> {
         self.sessions.clear();
-        self.slots.drain().filter_map(|(_, slot)| match slot {
-            Slot::Open(channel) => Some(*channel),
+        self.slots.drain().filter_map(|(number, slot)| match slot {
+            Slot::Open(channel) => {
+                self.reporting.extend(channel.reports_outcomes().then_some(number));
+                Some(*channel)
+            }
             Slot::Busy(_) | Slot::Closing => None,
         })
     }
