@@ -60,8 +60,15 @@ impl Publisher {
         headers: Option<&dyn HeaderLookup>,
     ) -> Result<Route, BrokerError> {
         self.inquiries.begin();
-        let route = self.attempt(exchange, keys, headers);
+        let mut route = self.attempt(exchange, keys, headers);
         self.inquiries.end();
+
+        if let Ok(route) = &mut route
+            && self.is_in_doubt(route)
+        {
+            route.retry_in = Some(Arc::clone(&self.vhost));
+            route.repeatable = false;
+        }
         route
     }
 
@@ -168,7 +175,15 @@ impl Publisher {
     /// Whether an identical publish may use `route` again without being checked.
     #[inline]
     pub fn may_reuse(&self, route: &Route) -> bool {
-        route.repeatable && route.generation == self.broker.metadata().projections().generation() + self.user.revision()
+        route.repeatable
+            && route.generation == self.broker.metadata().projections().generation() + self.user.revision()
+            && !self.is_in_doubt(route)
+    }
+
+    /// Whether a route may be empty only because this node has missed a declaration.
+    #[inline]
+    fn is_in_doubt(&self, route: &Route) -> bool {
+        route.is_empty() && self.broker.metadata().may_lack_routes()
     }
 
     /// Whether [`may_reuse`](Self::may_reuse) notices every change of the user's rights at once.

@@ -31,6 +31,9 @@ pub struct Route {
     /// Whether the frontend has removed queues that must not get the message. Routing it again would bring those queues
     /// back.
     pub narrowed: bool,
+    /// The virtual host in which to route the message again once this node has current metadata. It is set if the node
+    /// found no destination while it may have lacked routes.
+    pub retry_in: Option<Arc<str>>,
 }
 
 /// Who publishes, for the firehose.
@@ -52,6 +55,12 @@ impl Route {
         {
             message.head = head.stamped(stamps, warren_env::time::wall_ms()).head().clone();
         }
+    }
+
+    /// The virtual host of a message that has no destination here, but may have one on the majority's side.
+    #[inline]
+    pub(crate) fn in_doubt(&self) -> Option<&Arc<str>> {
+        self.retry_in.as_ref().filter(|_| self.is_empty())
     }
 
     /// Whether the message is unroutable.

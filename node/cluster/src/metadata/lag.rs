@@ -18,7 +18,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use warren_metastore::records::{ApplyTo, Policy, RecordChange};
-use warren_proto::ids::Reference;
+use warren_proto::ids::{GroupId, Reference};
 use warren_raft::defect::Defect;
 use warren_raft::transport::SentMarks;
 
@@ -356,6 +356,29 @@ impl Metadata {
     #[warren_env::boxed]
     pub async fn await_routes(&self, vhost: &str) -> bool {
         timeout(self.limits.timeout, self.route_barrier(vhost).pass()).await.is_ok()
+    }
+
+    /// Whether routes may exist that this node lacks although its barriers are open. A message without a route then has
+    /// to wait for a [`fence`](Self::fence).
+    pub fn may_lack_routes(&self) -> bool {
+        // The barriers close again only a moment after the majority is back.
+        let lag = &self.shared.lag;
+        self.is_cut_off() || (lag.waived.load(SeqCst) > lag.applied().0 && self.reaches_majority())
+    }
+
+    /// Whether the nodes that this node cannot reach could change the metadata without it. That is never so during an
+    /// election among reachable nodes, or with two voters.
+    fn is_cut_off(&self) -> bool {
+        let view = self.projections().peek();
+        let unreachable = view.nodes().filter(|node| !self.is_up(node.id)).count();
+        if unreachable == 0 || self.is_legacy() {
+            return unreachable * 2 > view.nodes().count();
+        }
+
+        self.host.get().and_then(|host| host.status(GroupId::METADATA)).is_some_and(|status| {
+            let unreachable = status.membership.voters().filter(|voter| !self.is_up(voter.node)).count();
+            unreachable * 2 > status.membership.voters().count()
+        })
     }
 
     /// Opens all barriers whenever this node is behind and cut off from the majority. It cannot catch up then, and its

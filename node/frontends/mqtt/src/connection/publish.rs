@@ -87,6 +87,7 @@ impl Connection {
 
         if retain_only.is_some() {
             prepared.route.queues.clear();
+            prepared.route.retry_in = None;
             prepared.route.history.exchanges.clear();
             // Keep the commit from routing the message again, as it otherwise would if a binding changes meanwhile.
             prepared.route.repeatable = false;

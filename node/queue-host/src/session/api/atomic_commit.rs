@@ -83,6 +83,10 @@ impl Session {
         commit: &mut AtomicCommit,
         publish: BufferedPublish,
     ) -> Result<(), BrokerError> {
+        // The commit would settle its job and drop this result, although the result may have a route.
+        if publish.route.in_doubt().is_some() {
+            return Err(warren_error::Unavailable::NoMajority.into());
+        }
         commit.push(publish).map_err(|reason| self.refuse_commit(&commit.source, reason))
     }
 

@@ -29,7 +29,8 @@ pub(in crate::session) fn keep_or_return(router: &QueueRouter, route: &Route, me
     let Ok(parsed) = Message::parse([&message.head[..], &message.body].concat().into()) else { return route.clone() };
 
     // One holding queue is enough to keep the promise. The others may have no route on purpose.
-    let Some(keeper) = route.queues.iter().find(|queue| has_route_from(router, queue, &parsed)) else {
+    let keeper = route.queues.iter().find(|queue| has_route_from(router, queue, &parsed));
+    let Some(keeper) = keeper.or_else(|| route.queues.first().filter(|_| router.metadata().may_lack_routes())) else {
         return Route { queues: Routed::new(), ..route.clone() };
     };
     message.head = parsed.with_annotation(annotations::MANDATORY_IN, FieldValue::text(&*keeper.name)).head().clone();

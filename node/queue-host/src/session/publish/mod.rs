@@ -2,8 +2,8 @@
 //!
 //! A *stream* here is the session's ordered stream of requests to one queue of any type. A *mailbox* is an MQTT QoS 0
 //! queue, which never replies. A *put* is a publish by which an operator moves or restores a message. A publish is
-//! *stranded* if its queue was deleted before it replied. It is then routed again, perhaps to a *successor*: a new
-//! queue of the same name.
+//! *stranded* if its queue was deleted before it replied, or if it had no route on a node that was cut off. It is then
+//! routed again, perhaps to a *successor*: a new queue of the same name.
 
 pub mod confirms;
 pub(super) mod dropped;
@@ -61,7 +61,7 @@ pub(super) struct Publishing {
     dropped: Option<Box<DroppedPublish>>,
     mail: Mail,
     reply_paths: CongestedPaths,
-    /// Publishes whose queue was deleted before it replied.
+    /// Publishes that wait for current metadata, to be routed again.
     stranded: Option<Box<Stranded>>,
     /// Set if the publisher retries what is refused.
     retries: Option<Box<Retries>>,
@@ -134,7 +134,7 @@ impl Publishing {
         }
         driver.router.history.record(&route.history, &message.head, &message.body);
 
-        if route.is_empty() {
+        if route.is_empty() && route.in_doubt().is_none() {
             if options.mandatory {
                 let container = [&message.head[..], &message.body[..]].concat().into();
                 self.confirms.unroutable(Unroutable { token: options.token, container });
@@ -160,6 +160,12 @@ impl Publishing {
         options: PublishOptions,
     ) {
         let exchange = self.announce(driver, reporting, route, &message, options);
+        if let Some(vhost) = route.in_doubt() {
+            let addressing = Addressing::Routed { sole: true, mandatory: options.mandatory };
+            let confirm = options.token.and_then(|token| self.confirms.track(token, 1, exchange));
+            let publish = pending(driver, vhost, message, addressing, options.token, confirm);
+            return self.strand_unrouted(vhost, publish);
+        }
         if options.mandatory && route.is_empty() {
             return;
         }
@@ -206,14 +212,7 @@ impl Publishing {
             self.confirms.add_targets(number, 0, true);
         }
 
-        let charge = driver.router.sessions().budget().intake.charge(&targets[0].vhost, message.len());
-        let awaits_restart =
-            driver.options.waits_for_restarts || token.is_none_or(|token| token & confirms::UNREPORTED != 0);
-        // A client's publish with an unreported token gets no confirm. A direct one is a handover from another queue,
-        // whose copy is deleted on the reply.
-        let needs_sync =
-            token.is_some_and(|token| token & confirms::UNREPORTED == 0 || addressing == Addressing::Direct);
-        let publish = PendingPublish { confirm, message, addressing, awaits_restart, needs_sync, charge };
+        let publish = pending(driver, &targets[0].vhost, message, addressing, token, confirm);
         self.enqueue_at_all(driver, targets, publish);
     }
 
@@ -400,6 +399,25 @@ impl Publishing {
 
         assert!(self.confirms.unresolved() <= self.pending_copies(streams), "a publish will never get an outcome");
     }
+}
+
+/// Makes a message ready to wait for its queues. `confirm` is the number under which its `token` is tracked.
+#[inline]
+fn pending(
+    driver: &Driver,
+    vhost: &Arc<str>,
+    message: QueuedMessage,
+    addressing: Addressing,
+    token: Option<Token>,
+    confirm: Option<u64>,
+) -> PendingPublish {
+    let charge = driver.router.sessions().budget().intake.charge(vhost, message.len());
+    let awaits_restart =
+        driver.options.waits_for_restarts || token.is_none_or(|token| token & confirms::UNREPORTED != 0);
+    // A client's publish with an unreported token gets no confirm. A direct one is a handover from another queue, whose
+    // copy is deleted on the reply.
+    let needs_sync = token.is_some_and(|token| token & confirms::UNREPORTED == 0 || addressing == Addressing::Direct);
+    PendingPublish { confirm, message, addressing, awaits_restart, needs_sync, charge }
 }
 
 #[cfg(test)]

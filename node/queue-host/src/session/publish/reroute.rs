@@ -1,8 +1,9 @@
-//! Routes publishes again whose queue was deleted before it replied.
+//! Routes publishes again whose queue was deleted before it replied, or that found no route on a node that was cut off.
 //!
 //! This node may have routed them by old metadata, when the queue had long been deleted and declared again. So a
 //! publish to a deleted queue is not simply confirmed. It waits until this node's metadata has caught up, and is then
-//! routed by the current bindings.
+//! routed by the current bindings. The same goes for a publish without a route while the nodes that this node cannot
+//! reach may have declared one.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use warren_proto::message::{KeysHeader, Message};
 use warren_raft::defect::Defect;
 
 use super::Publishing;
-use super::confirms::Cause;
+use super::confirms::{Cause, Unroutable};
 use crate::direct_reply::NO_QUEUE;
 use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, ToSession};
 use crate::queue_rpc::router::QueueRouter;
@@ -40,9 +41,40 @@ pub(in crate::session) enum Addressing {
     },
 }
 
+/// Why a publish has to be routed again.
+enum Origin {
+    /// This queue was deleted.
+    Deleted(Arc<QueueTarget>),
+    /// The publish had no route in this virtual host.
+    Unrouted(Arc<str>),
+}
+
+impl Origin {
+    fn vhost(&self) -> &str {
+        match self {
+            Origin::Deleted(queue) => &queue.vhost,
+            Origin::Unrouted(vhost) => vhost,
+        }
+    }
+
+    fn group(&self) -> GroupId {
+        match self {
+            Origin::Deleted(queue) => queue.group,
+            Origin::Unrouted(_) => NO_QUEUE,
+        }
+    }
+
+    /// Whether `queue` takes the place of the deleted queue, or of the missing route.
+    fn is_succeeded_by(&self, queue: &QueueTarget) -> bool {
+        match self {
+            Origin::Deleted(deleted) => queue.name == deleted.name,
+            Origin::Unrouted(_) => true,
+        }
+    }
+}
+
 struct StrandedPublish {
-    /// The deleted queue.
-    target: Arc<QueueTarget>,
+    origin: Origin,
     /// Its enqueuer and sequence number, if the queue may have got it.
     sent_as: Option<(SessionRef, u64)>,
     publish: PendingPublish,
@@ -51,7 +83,7 @@ struct StrandedPublish {
     fenced: bool,
 }
 
-/// A session's publishes whose queues are deleted, in publish order for each queue.
+/// A session's publishes that have to be routed again, in publish order for each queue.
 ///
 /// Invariant: a publish is marked as fenced only while the fence that will decide it is running.
 #[derive(Default)]
@@ -63,9 +95,9 @@ pub(super) struct Stranded {
 }
 
 impl Stranded {
-    fn add(&mut self, target: &Arc<QueueTarget>, sent_as: Option<(SessionRef, u64)>, publish: PendingPublish) {
+    fn add(&mut self, origin: Origin, sent_as: Option<(SessionRef, u64)>, publish: PendingPublish) {
         self.bytes += publish.message.len();
-        self.publishes.push(StrandedPublish { target: Arc::clone(target), sent_as, publish, fenced: false });
+        self.publishes.push(StrandedPublish { origin, sent_as, publish, fenced: false });
     }
 
     pub fn len(&self) -> usize {
@@ -92,7 +124,7 @@ impl Stranded {
 }
 
 impl StrandedPublish {
-    /// The queues that the publish goes to in place of the deleted one, as far as this node knows.
+    /// The queues that the publish goes to now, as far as this node knows.
     fn new_route(&self, router: &QueueRouter) -> Routed {
         let mut queues = Routed::new();
         let Addressing::Routed { sole, .. } = self.publish.addressing else { return queues };
@@ -103,20 +135,22 @@ impl StrandedPublish {
         for header in [KeysHeader::Cc, KeysHeader::Bcc] {
             keys.extend(message.keys_in(header).into_iter().flatten());
         }
-        if let Some(vhost) = router.metadata().projections().peek().vhost(&self.target.vhost) {
+        if let Some(vhost) = router.metadata().projections().peek().vhost(self.origin.vhost()) {
             vhost.route_on(router.me(), message.exchange(), &keys, Some(&message), &mut queues);
         }
 
         // If the message had several targets, only the redeclared queue is sure not to have it already.
-        queues.retain(|queue| queue.group != self.target.group && (sole || queue.name == self.target.name));
+        queues.retain(|queue| queue.group != self.origin.group() && (sole || self.origin.is_succeeded_by(queue)));
         queues
     }
 
-    /// Whether the new route includes a redeclared queue of the same name, or one of `next`, the targets of the
+    /// Whether the new route includes a [successor](Origin::is_succeeded_by), or one of `next`, the targets of the
     /// following message.
     fn has_successor(&self, router: &QueueRouter, next: &[Arc<QueueTarget>]) -> bool {
         let route = self.new_route(router);
-        route.iter().any(|queue| queue.name == self.target.name || next.iter().any(|other| other.group == queue.group))
+        route
+            .iter()
+            .any(|queue| self.origin.is_succeeded_by(queue) || next.iter().any(|other| other.group == queue.group))
     }
 }
 
@@ -124,7 +158,7 @@ impl Publishing {
     pub fn has_publishes_for(&self, driver: &Driver, group: GroupId) -> bool {
         driver.streams.get(&group).is_some_and(|stream| stream.pending().publishes() > 0)
             || self.has_backlog_for(group)
-            || self.stranded.iter().flat_map(|all| &all.publishes).any(|stranded| stranded.target.group == group)
+            || self.stranded.iter().flat_map(|all| &all.publishes).any(|stranded| stranded.origin.group() == group)
     }
 
     /// Whether publishes wait to be routed again, or a fence for them is running.
@@ -141,8 +175,13 @@ impl Publishing {
     ) {
         match publish.confirm {
             Some(number) if Defect::ConfirmDeleted.is_injected() => self.confirms.resolve(number, true),
-            _ => self.stranded.get_or_insert_default().add(target, sent_as, publish),
+            _ => self.stranded.get_or_insert_default().add(Origin::Deleted(Arc::clone(target)), sent_as, publish),
         }
+    }
+
+    /// Keeps a publish that has no route until this node knows whether that is final.
+    pub(super) fn strand_unrouted(&mut self, vhost: &Arc<str>, publish: PendingPublish) {
+        self.stranded.get_or_insert_default().add(Origin::Unrouted(Arc::clone(vhost)), None, publish);
     }
 
     /// Takes back what a deleted queue has not confirmed.
@@ -174,7 +213,7 @@ impl Publishing {
         let Some(all) = &mut self.stranded else { return };
         let is_confirmed = |(from, seq): (SessionRef, u64)| from == enqueuer && seqs.contains(&seq);
         let confirmed =
-            all.take_if(|stranded| stranded.target.group == group && stranded.sent_as.is_some_and(is_confirmed));
+            all.take_if(|stranded| stranded.origin.group() == group && stranded.sent_as.is_some_and(is_confirmed));
         for number in confirmed.into_iter().filter_map(|stranded| stranded.publish.confirm) {
             self.confirms.ack(number);
         }
@@ -205,7 +244,7 @@ impl Publishing {
                 match stranded.publish.addressing {
                     Addressing::Routed { .. } if caught_up => self.route_again(driver, stranded),
                     Addressing::Routed { .. } => self.refuse(driver, confirm, NO_QUEUE, Cause::Unavailable),
-                    Addressing::Direct => self.refuse(driver, confirm, stranded.target.group, Cause::Deleted),
+                    Addressing::Direct => self.refuse(driver, confirm, stranded.origin.group(), Cause::Deleted),
                 }
             }
         }
@@ -222,7 +261,7 @@ impl Publishing {
         all.fence = Some(fence);
         let router = Arc::clone(&driver.router);
         let session = driver.id();
-        let group = all.publishes[0].target.group;
+        let group = all.publishes[0].origin.group();
         tokio::spawn(async move {
             let _ = done.send(router.metadata().fence(FENCE_TIMEOUT).await.is_ok());
             // Wakes the session.
@@ -235,13 +274,20 @@ impl Publishing {
     fn route_again(&mut self, driver: &mut Driver, stranded: StrandedPublish) {
         let Addressing::Routed { sole, mandatory } = stranded.publish.addressing else { return };
         let route = stranded.new_route(&driver.router);
-        let StrandedPublish { target, publish, .. } = stranded;
+        let StrandedPublish { origin, publish, .. } = stranded;
 
         let mailboxes = self.mail.add(&route, &publish.message);
         if let Some(number) = publish.confirm {
             // The new targets are added before the deleted one is removed, or the publish would be confirmed early.
             self.confirms.add_targets(number, (route.len() - mailboxes) as u32, mailboxes > 0);
-            self.confirms.no_route(number, target.group, mandatory.then_some(&publish.message));
+            self.confirms.no_route(number, origin.group(), mandatory.then_some(&publish.message));
+        } else if route.is_empty() && matches!(origin, Origin::Unrouted(_)) {
+            if mandatory {
+                let container = [&publish.message.head[..], &publish.message.body].concat().into();
+                self.confirms.unroutable(Unroutable { token: None, container });
+            } else {
+                driver.router.sessions().count_dropped_publishes(1);
+            }
         }
 
         let addressing = Addressing::Routed { sole: sole && route.len() == 1, mandatory };

@@ -39,6 +39,7 @@ impl Reporting {
         let recorder = self.recorder.as_mut()?;
         let exchange = route.exchange.as_ref().and_then(|name| recorder.exchange(name));
         let (outcome, count) = match route.queues.len() + route.replies.len() {
+            0 if route.in_doubt().is_some() => (Metric::Routed, 0),
             0 if options.mandatory => (Metric::ReturnUnroutable, 1),
             0 => (Metric::DropUnroutable, 1),
             copies => (Metric::Routed, copies as u32),

@@ -39,6 +39,7 @@ struct Envelope {
     generation: u64,
     repeatable: bool,
     narrowed: bool,
+    retry_in: Option<usize>,
     mandatory: bool,
     delivery_count: u32,
     priority: Option<u8>,
@@ -48,7 +49,8 @@ struct Envelope {
 /// What the routes of a transaction refer to.
 #[derive(Default)]
 struct Destinations {
-    exchanges: IndexSet<Arc<str>, FxBuildHasher>,
+    /// The names of exchanges, and of the virtual host.
+    names: IndexSet<Arc<str>, FxBuildHasher>,
     /// Keyed by the target's memory address. The queue's id would be ambiguous, because it stays the same when the
     /// queue is moved or converted.
     queues: IndexMap<usize, Arc<QueueTarget>, FxBuildHasher>,
@@ -60,14 +62,15 @@ struct Destinations {
 impl Destinations {
     fn envelope(&mut self, route: &Route, attributes: Attributes, mandatory: bool) -> Envelope {
         // The stamps are not stored, because they were already applied to the message.
-        let Route { exchange, traced, stamps: _, queues, history, replies, generation, repeatable, narrowed } = route;
+        let Route { exchange, traced, stamps: _, queues, history, replies, generation, repeatable, narrowed, retry_in } =
+            route;
         let Attributes { delivery_count, priority, ttl_ms } = attributes;
         if traced.is_some() {
             self.traced.clone_from(traced);
         }
 
         Envelope {
-            exchange: exchange.clone().map(|name| self.exchanges.insert_full(name).0),
+            exchange: exchange.clone().map(|name| self.names.insert_full(name).0),
             is_traced: traced.is_some(),
             queues: queues.iter().map(|queue| intern(&mut self.queues, queue)).collect(),
             history: history.exchanges.iter().map(|exchange| intern(&mut self.history, exchange)).collect(),
@@ -76,6 +79,7 @@ impl Destinations {
             generation: *generation,
             repeatable: *repeatable,
             narrowed: *narrowed,
+            retry_in: retry_in.clone().map(|vhost| self.names.insert_full(vhost).0),
             mandatory,
             delivery_count,
             priority,
@@ -86,7 +90,7 @@ impl Destinations {
     fn route(&self, envelope: &Envelope) -> Route {
         let passed = envelope.history.iter().map(|at| Arc::clone(&self.history[*at])).collect();
         Route {
-            exchange: envelope.exchange.map(|at| Arc::clone(&self.exchanges[at])),
+            exchange: envelope.exchange.map(|at| Arc::clone(&self.names[at])),
             traced: self.traced.clone().filter(|_| envelope.is_traced),
             stamps: None,
             queues: envelope.queues.iter().map(|at| Arc::clone(&self.queues[*at])).collect(),
@@ -95,6 +99,7 @@ impl Destinations {
             generation: envelope.generation,
             repeatable: envelope.repeatable,
             narrowed: envelope.narrowed,
+            retry_in: envelope.retry_in.map(|at| Arc::clone(&self.names[at])),
         }
     }
 }
