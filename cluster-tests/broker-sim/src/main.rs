@@ -36,6 +36,7 @@ mod leavers;
 mod ledger;
 mod legacy;
 mod node;
+mod notices;
 mod one_message;
 mod pairs;
 mod pauses;

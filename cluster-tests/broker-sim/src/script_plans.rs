@@ -41,6 +41,7 @@ impl Script {
             Script::ChainOfRelays | Script::FiveToThree | Script::FiveToThreeAtOnce | Script::TwoWrongClocksOfFive => 5,
             Script::LeaderWithoutMetadata => 5,
             Script::ZonesFail => zones::LAYOUT.len(),
+            Script::UnroutableOnOneOfTwo => 2,
             Script::LoneClockGoesBack => 1,
             _ => 3,
         }
@@ -56,6 +57,7 @@ impl Script {
             | Script::DeletedSourceRestarts
             | Script::FullChannelReattaches
             | Script::ConsumedInStall
+            | Script::DropEndsChannel
             | Script::FiveToThree
             | Script::FiveToThreeAtOnce => true,
             // Requests must wait for an absent node, where a replicated queue would elect another leader.

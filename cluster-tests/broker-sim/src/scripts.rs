@@ -24,6 +24,7 @@ use crate::clients::{Queue, connect_without_heartbeats as connect, mqtt, publish
 use crate::faults::{Fault, Order};
 use crate::leavers;
 use crate::node::{Status, ip, name};
+use crate::notices;
 use crate::routes;
 use crate::system::now;
 use crate::trace::violation;
@@ -204,8 +205,22 @@ pub enum Script {
     SensorsBesideFullDisk,
     /// Workers whose results have no room in memory or on disk keep their jobs until those results are safe
     WorkersBesideFullDisk,
-    /// Channels that close while their queue has no majority keep a bounded number of sessions
+    /// Channels that close while their queue has no majority keep no session, and their publishes arrive
     SensorsWithoutMajority,
+    /// The first publishes of a channel wait for a queue's majority, and do not delay a close
+    FirstPublishesWait,
+    /// A publish without a confirm that the broker gives up ends its channel with the cause
+    DropEndsChannel,
+    /// Publishes that cross the broker's close arrive, and later ones are counted
+    PublishesCrossClose,
+    /// A client that reconnects before it has answered a close gets its queues and consumers again
+    ReconnectsAtOnce,
+    /// A node that is cut off confirms nothing for a queue that only the majority knows
+    UnknownQueue,
+    /// An election delays no confirm of a message without a route
+    UnroutableInElection,
+    /// Nor does the loss of one of two nodes
+    UnroutableOnOneOfTwo,
     /// A QoS 0 subscriber on a paused node delays no publisher's close, and gets the messages afterwards
     Qos0BesidePause,
     /// A requester that reads slowly gets all its direct replies
@@ -354,6 +369,13 @@ impl Script {
             Script::SensorsBesideFullDisk => leavers::full_disk::sensors(&world).await,
             Script::WorkersBesideFullDisk => leavers::full_disk::workers(&world).await,
             Script::SensorsWithoutMajority => leavers::scripts::sensors_without_majority(&world).await,
+            Script::FirstPublishesWait => notices::outages::first_publishes_wait(&world).await,
+            Script::DropEndsChannel => notices::outages::drop_ends_channel(&world).await,
+            Script::PublishesCrossClose => notices::closes::publishes_cross_close(&world).await,
+            Script::ReconnectsAtOnce => notices::closes::reconnects_at_once(&world).await,
+            Script::UnknownQueue => notices::cut_off::unknown_queue(&world).await,
+            Script::UnroutableInElection => notices::cut_off::unroutable_in_election(&world).await,
+            Script::UnroutableOnOneOfTwo => notices::cut_off::unroutable_on_one_of_two(&world).await,
             Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
             Script::DrainBesideBacklog => leavers::pressure::drain_beside_backlog(&world).await,
             Script::DrainBesideHeldClient => leavers::pressure::drain_beside_held_client(&world).await,

@@ -597,6 +597,25 @@ fn closed_channels_take_bounded_memory_without_a_disk_or_a_majority() {
 }
 
 #[test]
+fn a_publish_without_a_confirm_waits_for_its_queue_or_ends_its_channel() {
+    passes("run 1 --script first-publishes-wait");
+    passes("run 1 --script drop-ends-channel");
+}
+
+#[test]
+fn a_close_is_announced_before_its_sessions_end() {
+    passes("run 1 --script publishes-cross-close");
+    passes("run 1 --script reconnects-at-once");
+}
+
+#[test]
+fn only_a_node_that_is_cut_off_doubts_a_missing_route() {
+    passes("run 1 --script unknown-queue");
+    passes("run 1 --script unroutable-in-election");
+    passes("run 1 --script unroutable-on-one-of-two");
+}
+
+#[test]
 fn a_job_stays_in_its_queue_if_its_result_has_no_room() {
     passes("run 1 --script workers-beside-full-disk");
 }

@@ -22,6 +22,7 @@ use crate::drawn::policy;
 use crate::faults::Fault;
 use crate::grey::scripts::{await_repair, inject, is_sound, unhindered};
 use crate::node::{Status, ip};
+use crate::notices::expect_messages;
 use crate::planned::operator::restart;
 use crate::routes::scripts::{NARROW, declare_exchange, roles};
 use crate::world::{Attempt, TICK, World};
@@ -239,8 +240,10 @@ pub async fn sensors_beside_pause(world: &World) -> Attempt {
     Ok(())
 }
 
-/// Clients leave tiny messages for a queue without a majority. Their sessions count towards the bound on held publishes.
+/// Clients leave tiny messages for a queue without a majority.
 pub async fn sensors_without_majority(world: &World) -> Attempt {
+    const READINGS: u64 = 50;
+
     Queue::new("readings", QueueKind::Quorum, 3).declare_at(0).await?;
     let (holder, _) = world.nodes[0].borrow().broker().ok_or("the node is down")?;
     let sessions = holder.sessions().session_count();
@@ -248,15 +251,16 @@ pub async fn sensors_without_majority(world: &World) -> Attempt {
     site.stop(&[1, 2], false).await;
     sleep(Duration::from_secs(5)).await;
 
-    for _ in 0..50 {
+    for _ in 0..READINGS {
         let mut sensor = connect(0).await?;
         publish(&mut sensor, "", "readings", &Bytes::from("1"));
         let _ = timeout(Duration::from_millis(10), sensor.close()).await;
         assert!(holder.sessions().session_count() < sessions + 5, "closed channels keep their sessions");
     }
-    assert!(holder.sessions().dropped_publishes() > 0);
+
     site.boot(&[1, 2]).await;
-    Ok(())
+    assert_eq!(holder.sessions().dropped_publishes(), 0);
+    expect_messages(world, "readings", READINGS).await
 }
 
 /// Clients that connect for each message publish to the stored QoS 0 subscription of a paused node.

@@ -130,7 +130,8 @@ impl History<'_> {
     }
 
     fn missed_deletion(&self, message: &Message) -> bool {
-        let Some((node, group)) = message.route else { return false };
+        // A node that knows no queue of the name must not confirm the message while it is cut off.
+        let Some((node, group @ Some(_))) = message.route else { return false };
         if self.world.group_at(node, self.queue(0)) == group {
             return false;
         }

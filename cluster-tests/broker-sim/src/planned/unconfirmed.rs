@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::timeout_at;
+use warren_client::amqp091::Error;
 use warren_queue_features::Kind;
 
 use super::stay_connected;
@@ -49,6 +50,10 @@ async fn publish(world: &World, ledger: &Ledger, node: usize) -> Attempt {
         let pause = Duration::from_millis(world.number(1..if is_any_stopping { 30 } else { 300 }));
         let next_at = tokio::time::Instant::now() + pause;
         while let Ok(exchanged) = timeout_at(next_at, client.exchange()).await {
+            // The node takes every publish that comes before the answer to its close.
+            if matches!(exchanged, Err(Error::ConnectionClosed(..))) {
+                unread.drain(..).for_each(|id| ledger.resolve(id, PublishResult::Confirmed));
+            }
             exchanged?;
         }
 

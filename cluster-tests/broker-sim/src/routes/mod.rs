@@ -1,22 +1,20 @@
 //! Remote procedure calls amid faults: a caller binds a new key, and then sends that key in a request. The node that
-//! delivers the request must route the reply, unless it has been cut off from the majority.
+//! delivers the request must never return the reply as unroutable, even while it is cut off from the majority.
 
 pub mod scripts;
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use warren_client::amqp091::{Client, Event};
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicAck, BasicConsume, QueueBind};
-use warren_proto::ids::NodeId;
 
 use crate::clients::{Queue, connect, publisher, short};
 use crate::faults::Fault;
-use crate::node::{self, HOSTS, Status};
+use crate::node::HOSTS;
 use crate::system::now;
 use crate::trace::{note, violation};
 use crate::world::{Attempt, TICK, World};
@@ -28,9 +26,6 @@ const EXCHANGE: &str = "amq.direct";
 
 /// The faults after which a node may be behind without knowing it. Random cuts include one-sided suspicion.
 const FAULTS: [Fault; 5] = [Fault::Pause, Fault::Isolate, Fault::CutAtRandom, Fault::PowerLoss, Fault::StalledDisk];
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// A node may route with old metadata after a second without a majority. Its own checks span at least so many samples.
-const CUT_OFF_SAMPLES: u32 = 7;
 
 /// Starts a caller and a server in half of the runs that have a suitable fault.
 pub async fn start(world: &Rc<World>) {
@@ -42,8 +37,7 @@ pub async fn start(world: &Rc<World>) {
         Queue::new(name, QueueKind::Quorum, world.plan.nodes).with("x-max-length", 10_i64).set_up(world).await;
     }
 
-    let server = Rc::new(Server { world: Rc::clone(world), node: world.any_node(), cut_off_at: Cell::new(0) });
-    tokio::task::spawn_local(Rc::clone(&server).watch_majority());
+    let server = Server { world: Rc::clone(world), node: world.any_node() };
     tokio::task::spawn_local(server.keep_serving());
     tokio::task::spawn_local(keep_calling(Rc::clone(world)));
 }
@@ -77,28 +71,10 @@ async fn keep_calling(world: Rc<World>) {
 struct Server {
     world: Rc<World>,
     node: usize,
-    /// When the node was last running, and had not heard a majority for [`CUT_OFF_SAMPLES`].
-    cut_off_at: Cell<u64>,
 }
 
 impl Server {
-    async fn watch_majority(self: Rc<Self>) {
-        let nodes = self.world.plan.nodes;
-        let mut samples = 0;
-        loop {
-            sleep(SAMPLE_INTERVAL).await;
-            let own = self.world.nodes[self.node].borrow();
-            let Some((broker, _)) = own.broker().filter(|_| own.status() != Status::Paused) else { continue };
-
-            let heard = (0..nodes).filter(|peer| broker.metadata().is_up(NodeId::of_name(&node::name(*peer)))).count();
-            samples = if 2 * heard > nodes { 0 } else { samples + 1 };
-            if samples >= CUT_OFF_SAMPLES {
-                self.cut_off_at.set(now());
-            }
-        }
-    }
-
-    async fn keep_serving(self: Rc<Self>) {
+    async fn keep_serving(self) {
         while self.world.is_publishing() {
             if let Err(error) = self.serve().await {
                 note!("the server at {} failed: {error}", HOSTS[self.node]);
@@ -118,10 +94,8 @@ impl Server {
                     client.send(BasicAck { delivery_tag: request.method.delivery_tag, multiple: false });
                 }
                 Some(Event::Returned(reply)) => {
-                    let called_at: u64 = str::from_utf8(&reply.body)?.parse()?;
-                    if self.cut_off_at.get() < called_at {
-                        violation!("{} has no route for the reply to request {called_at}", HOSTS[self.node]);
-                    }
+                    let request = str::from_utf8(&reply.body)?;
+                    violation!("{} has no route for the reply to request {request}", HOSTS[self.node]);
                 }
                 Some(other) => return Err(format!("{other:?}").into()),
                 None => timeout(TICK, client.exchange()).await.unwrap_or(Ok(()))?,
