@@ -52,7 +52,7 @@ impl BacklogSender {
         arrivals: mpsc::UnboundedReceiver<Arrival>,
     ) -> Self {
         let (sender, events) = Sessions::channel(router.entry_reader());
-        let mut session = Session::open(router, sender);
+        let session = Session::open(router, sender);
 
         let owner = SpoolOwner {
             directory: Arc::clone(directory),
