@@ -178,7 +178,7 @@ pub struct Reading {
     #[prost(bool, tag = "15")]
     pub is_draining: bool,
     /// A primary before 0.11 sends none.
-    #[prost(message, optional, tag = "16")]
+    #[prost(message, optional, tag = "17")]
     pub link_names: Option<LinkNames>,
     /// Durable queues in these records cannot be copied yet, but are [about to be](crate::coverage).
     #[prost(bool, tag = "16")]
