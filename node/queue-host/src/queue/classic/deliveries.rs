@@ -40,7 +40,7 @@ impl ClassicQueue {
         Bodies { queue: self, reader: self.cx.store.reader(self.record.group), budget: EAGER_BYTES }
     }
 
-    pub(super) fn deliver(&self, deliver: Deliver<Assigned>, bodies: &mut Bodies<'_>) {
+    pub(super) fn deliver(self: &Arc<Self>, deliver: Deliver<Assigned>, bodies: &mut Bodies<'_>) {
         // If the receiver is behind, leave the bodies in the store until it is ready for them.
         if self.cx.queue_transport.is_crowded(deliver.session.node) || self.cx.sessions.is_crowded(deliver.session) {
             bodies.budget = 0;
@@ -53,7 +53,7 @@ impl ClassicQueue {
             let messages = now.iter().map(|message| bodies.delivery(*message)).collect();
             let tag = deliver.tag.clone();
             let key = Reference(deliver.key.0);
-            self.send(deliver.session, QueueEvent::Deliver { tag, key, messages, again: false });
+            self.send_delivery(deliver.session, QueueEvent::Deliver { tag, key, messages, again: false });
             rest = later;
         }
     }
@@ -66,7 +66,7 @@ impl ClassicQueue {
         let mut bodies = self.bodies();
         let held = machine.held(&consumer, from_msg_id).take_while(|message| room.take(message.entry.size()));
         let messages = held.map(|message| bodies.delivery(message)).collect();
-        self.send(id.session, QueueEvent::Deliver { tag: id.tag, key, messages, again: true });
+        self.send_delivery(id.session, QueueEvent::Deliver { tag: id.tag, key, messages, again: true });
     }
 }
 

@@ -20,6 +20,7 @@ mod queue;
 mod requests;
 mod scan;
 mod stats;
+mod synced_deliveries;
 
 pub use context::Context;
 pub use corruption::report_corruption;

@@ -39,6 +39,7 @@ impl ClassicQueue {
 
         let mut outcomes = OutcomeRuns::new();
         let mut has_durable = false;
+        let mut holds_deliveries = false;
         let mut content = Vec::with_capacity(messages.len());
         for (seq, QueuedMessage { head, body, attributes }) in (first.seq..).zip(messages) {
             let (stamp, head) = Stamp::split(head);
@@ -49,6 +50,7 @@ impl ClassicQueue {
             let origin = Some(Origin { seq, ..first });
             // A message with a deduplication key is stored durably, since it may suppress persistent duplicates.
             let durable = durable_queue && (!head_is_transient(head) || handling.key.is_some());
+            holds_deliveries = holds_deliveries || durable && self.is_delivered_synced(head);
             let message = Content { head_size: head.len() as u32, body_size: body.len() as u32, durable };
             let publish =
                 Publish { origin, content: message, attributes: *attributes, handling, redelivered: may_repeat };
@@ -100,6 +102,9 @@ impl ClassicQueue {
         let confirm = Confirm { session: first.session, outcomes, end };
         let awaits_sync = needs_sync && has_durable;
         let must_wait = self.cx.store.append(self.record.group, &content) || awaits_sync;
+        if holds_deliveries {
+            self.hold_deliveries();
+        }
 
         // Every confirm is sent under this lock, which keeps them in order.
         let mut confirms = self.confirms.lock();

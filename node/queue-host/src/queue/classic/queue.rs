@@ -102,12 +102,15 @@ pub(super) struct ClassicQueue {
     pub confirms: Mutex<Confirms>,
     /// Appends to the journal that are not written yet.
     pub unwritten_deaths: AtomicUsize,
+    /// The store's callbacks that [deliveries wait for](super::synced_deliveries).
+    pub delivery_holds: AtomicUsize,
 }
 
 impl ClassicQueue {
     pub fn new(cx: Arc<Context>, record: Arc<Stored<Queue>>, machine: Machine) -> Arc<Self> {
         let state = Mutex::new(State { machine, ..State::default() });
-        Arc::new(ClassicQueue { cx, record, state, confirms: Mutex::default(), unwritten_deaths: AtomicUsize::new(0) })
+        let (confirms, unwritten_deaths, delivery_holds) = Default::default();
+        Arc::new(ClassicQueue { cx, record, state, confirms, unwritten_deaths, delivery_holds })
     }
 
     /// Calls `change` with the locked state and the current time, and then runs [`follow_up`](Self::follow_up). Does
