@@ -98,7 +98,7 @@ pub async fn reconnects_at_once(world: &World) -> Attempt {
 
             let _next = claim.make(node, &name).await.map_err(|error| format!("{name}: {error}"))?;
             sleep(CloseReason::ANSWER_TIMEOUT + MOMENT).await;
-            assert_eq!(world.queue_stats(&name).await?.consumers, 1, "{name}");
+            assert_eq!(world.queue_stats(&name).await?.consumers.len(), 1, "{name}");
         }
     }
     Ok(())
