@@ -371,11 +371,7 @@ impl Story {
 
     async fn unread_qos_2(&self) -> Attempt {
         let unread = subscribe_without_reading().await?;
-        let mut publisher = mqtt::Connection::open(NEAR, "publisher", false, None).await?;
-        let (id, body) = self.ledger.send(0, 0);
-        publisher.publish(&Publish { qos: Qos::Two, topic: QUEUE, packet_id: 1, payload: &body, ..Publish::default() });
-        publisher.reply(kind::PUBREC).await?;
-        self.ledger.resolve(id, PublishResult::Confirmed);
+        self.publish_qos_2("publisher").await?;
 
         // The session's queue takes its delivery back when it restarts. The subscriber's node sleeps through that,
         // since it would disconnect a client whose queue's node is gone.
@@ -390,13 +386,15 @@ impl Story {
 
     async fn unsynced_qos_2(&self) -> Attempt {
         let unread = subscribe_without_reading().await?;
-        let publish = Publish { qos: Qos::Two, topic: QUEUE, packet_id: 1, ..Publish::default() };
         let mut publisher = mqtt::Connection::open(NEAR, "publisher", true, None).await?;
-        let (late, late_body) = self.ledger.send(0, 0);
 
+        // A simulated disk stalls after a write, so the first message is still synced.
         self.inject(Fault::StalledDisk, HOME, 4_000).await;
-        publisher.publish(&Publish { payload: &late_body, ..publish });
-        if publisher.next(Duration::from_secs(3)).await?.is_some() {
+        self.publish_qos_2("first").await?;
+        let (late, body) = self.ledger.send(0, 0);
+        let publish = Publish { qos: Qos::Two, topic: QUEUE, packet_id: 1, payload: &body, ..Publish::default() };
+        publisher.publish(&publish);
+        if tokio::time::timeout(Duration::from_secs(2), publisher.reply(kind::PUBREC)).await.is_ok() {
             return Err("the publish was answered although the disk stalls".into());
         }
         self.inject(Fault::Blackout, HOME, 2_000).await;
@@ -405,17 +403,22 @@ impl Story {
 
         // A new message tells the session that its queue has no redeliveries left.
         self.resume_subscriber().await;
-        let mut other = mqtt::Connection::open(NEAR, "other", false, None).await?;
-        let (new, body) = self.ledger.send(1, 0);
-        other.publish(&Publish { payload: &body, ..publish });
-        other.reply(kind::PUBREC).await?;
-        self.ledger.resolve(new, PublishResult::Confirmed);
+        self.publish_qos_2("newer").await?;
         sleep(Duration::from_secs(15)).await;
 
         let mut publisher = mqtt::Connection::open(NEAR, "publisher", true, None).await?;
-        publisher.publish(&Publish { payload: &late_body, dup: true, ..publish });
+        publisher.publish(&Publish { dup: true, ..publish });
         publisher.reply(kind::PUBREC).await?;
         self.ledger.resolve(late, PublishResult::Confirmed);
+        Ok(())
+    }
+
+    async fn publish_qos_2(&self, client_id: &str) -> Attempt {
+        let mut publisher = mqtt::Connection::open(NEAR, client_id, false, None).await?;
+        let (id, body) = self.ledger.send(self.world.new_id(), 0);
+        publisher.publish(&Publish { qos: Qos::Two, topic: QUEUE, packet_id: 1, payload: &body, ..Publish::default() });
+        publisher.reply(kind::PUBREC).await?;
+        self.ledger.resolve(id, PublishResult::Confirmed);
         Ok(())
     }
 
