@@ -73,7 +73,9 @@ pub enum Script {
     RemovedLink,
     /// A shovel from an exchange keeps its backlog through a crash, a change of its source and its removal
     RemovedShovel,
-    /// A link and a shovel wait for the consumer that they left behind, and report a stranger's
+    /// A link and a shovel that move to another node wait for the consumer that they left behind
+    LeftUpstreamConsumer,
+    /// A link and a shovel fail while a stranger consumes from their queues, until it leaves or the cluster is renamed
     SharedUpstreamQueue,
     /// A consumer on another node is served as soon as its classic queue's home has booted
     HomeRestarts,
@@ -310,6 +312,7 @@ impl Script {
             Script::MovedUpstream => crate::forwarding::links::moved_upstream(&world).await,
             Script::RemovedLink => crate::forwarding::links::removed_link(&world).await,
             Script::RemovedShovel => crate::forwarding::shovels::removed_shovel(&world).await,
+            Script::LeftUpstreamConsumer => crate::forwarding::sharing::left_consumer(&world).await,
             Script::SharedUpstreamQueue => crate::forwarding::sharing::shared_upstream_queue(&world).await,
             Script::WrongClockBehindSlowLink => wrong_clock_behind_slow_link(&world).await,
             Script::MinorityOfWrongClocks => crate::clocks::minority_of_wrong_clocks(&world).await,

@@ -332,6 +332,7 @@ fn a_removed_link_or_shovel_has_its_queue_drained_and_deleted() {
 #[test]
 fn a_link_or_shovel_shares_its_queue_with_no_other_consumer() {
     passes("run 1 --script shared-upstream-queue");
+    passes("run 1 --script left-upstream-consumer");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The script in which the queues of a link and a shovel have a second consumer, as that of another cluster would be.
+//! The scripts in which the upstream queues of a link and a shovel have a second consumer.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const QUEUES: [&str; 2] = ["linked", "shovelled"];
 /// Longer than a worker waits for a consumer that may be its own.
 const IN_USE: Duration = Duration::from_secs(70);
 
-pub async fn shared_upstream_queue(world: &World) -> Attempt {
+async fn set_up(world: &World) -> Attempt {
     let uris = Vec::from_iter((0..world.plan.nodes).map(|node| address("guest", node, "/")));
     let upstream = json!({"uri": uris, "exchange": SOURCE, "queue-type": "quorum", "reconnect-delay": 1});
     let shovel = json!({
@@ -35,9 +35,12 @@ pub async fn shared_upstream_queue(world: &World) -> Attempt {
         "policies": [{"vhost": "/", "name": "p", "pattern": "^amq.topic$", "definition": {"federation-upstream": "up"}}],
     });
     define(world, definitions).await?;
-    await_running(world).await?;
+    await_running(world).await
+}
 
-    // A worker whose node falls silent leaves a consumer behind. Its successor waits for that one, and reports no clash.
+/// A worker whose node falls silent leaves a consumer behind. Its successor waits for that one, and reports no clash.
+pub async fn left_consumer(world: &World) -> Attempt {
+    set_up(world).await?;
     for (worker, numbers) in [(0, 0..10), (1, 10..20)] {
         let status = statuses(world, 0).await?.swap_remove(worker);
         let node = (0..world.plan.nodes).find(|node| status["node"] == name(*node)).ok_or("a worker has no node")?;
@@ -53,11 +56,17 @@ pub async fn shared_upstream_queue(world: &World) -> Attempt {
             take(queue, numbers.clone()).await?;
         }
     }
+    shovels::delete(world, "s").await
+}
+
+/// The second consumer is a stranger, as the link of another cluster would be.
+pub async fn shared_upstream_queue(world: &World) -> Attempt {
+    set_up(world).await?;
 
     // Both give way to a stranger, and go on by themselves once it has left.
     let stranger = join(world).await?;
     await_clash(world).await?;
-    sleep(IN_USE).await;
+    sleep(5 * SETTLE).await;
     assert!(statuses(world, 0).await?.iter().all(is_shared));
     publish("/", SOURCE, OPEN, 20..30).await?;
     stranger.close().await;
@@ -72,7 +81,6 @@ pub async fn shared_upstream_queue(world: &World) -> Attempt {
     rename_cluster(world, 0, "another".into()).await?;
     sleep(IN_USE).await;
     await_running(world).await?;
-    sleep(IN_USE).await;
     publish("/", SOURCE, OPEN, 30..40).await?;
     for queue in QUEUES {
         expect(queue, 30..40).await?;
