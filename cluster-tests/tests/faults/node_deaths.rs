@@ -79,18 +79,16 @@ fn without_a_majority_nothing_is_confirmed_and_on_its_return_everything_once() {
 
     let reply = runtime.block_on(amqp::publish_for_confirm(&known, queue, b"pending"));
     let mut pending = Box::pin(reply.unwrap());
+    let (_connection, newcomer) = runtime.block_on(amqp::confirm_channel(&cluster[0])).unwrap();
+    let reply = runtime.block_on(amqp::publish_for_confirm(&newcomer, queue, b"first"));
+    let mut first = Box::pin(reply.unwrap());
     runtime.block_on(async {
-        // who has published before stays pending: neither confirmed nor refused
-        let early = tokio::time::timeout(Duration::from_secs(10), &mut pending).await;
-        assert!(early.is_err(), "answered without a majority: {early:?}");
-
-        // a newcomer is refused after five seconds
-        let (_connection, newcomer) = amqp::confirm_channel(&cluster[0]).await.unwrap();
-        let started = Instant::now();
-        let refused = amqp::publish(&newcomer, queue, b"refused", Duration::from_secs(60)).await;
-        assert_eq!(refused.unwrap(), Some(false), "a newcomer's publish is refused");
-        let took = started.elapsed();
-        assert!(took >= Duration::from_secs(4), "refused after {took:?}");
+        // Neither is confirmed or refused, whether or not its channel has published before.
+        tokio::select! {
+            early = &mut pending => panic!("answered without a majority: {early:?}"),
+            early = &mut first => panic!("a first publish was answered without a majority: {early:?}"),
+            () = tokio::time::sleep(Duration::from_secs(10)) => {}
+        }
 
         // a declaration ends in an error, in bounded time
         let (_connection, declarer) = amqp::confirm_channel(&cluster[0]).await.unwrap();
@@ -102,13 +100,16 @@ fn without_a_majority_nothing_is_confirmed_and_on_its_return_everything_once() {
 
     cluster.start_all();
     runtime.block_on(async {
-        let reply = tokio::time::timeout(Duration::from_secs(60), pending)
-            .await
-            .expect("the pending publish is answered when the majority is back");
-        assert!(reply.unwrap().is_ack(), "the pending publish is confirmed");
+        for publish in [pending, first] {
+            let reply = tokio::time::timeout(Duration::from_secs(60), publish)
+                .await
+                .expect("the pending publish is answered when the majority is back");
+            assert!(reply.unwrap().is_ack(), "the pending publish is confirmed");
+        }
         let (_connection, reader) = amqp::confirm_channel(&cluster[1]).await.unwrap();
-        let bodies = amqp::drain(&reader, queue).await.unwrap();
-        assert_eq!(bodies, [b"before".to_vec(), b"pending".to_vec()]);
+        let mut bodies = amqp::drain(&reader, queue).await.unwrap();
+        bodies.sort();
+        assert_eq!(bodies, [b"before".to_vec(), b"first".to_vec(), b"pending".to_vec()]);
     });
 }
 
