@@ -1,6 +1,6 @@
 //! Nodes die and come back under load; what was confirmed stays, once and in order.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use warren_cluster_tests::{Cluster, Load, Program, Setup, Stop, amqp, rounds, runtime, wait_for};
 
