@@ -148,8 +148,8 @@ fn a_classic_queue_keeps_dead_letters_until_a_target_without_a_majority_has_them
         while let Some(message) = channel.basic_get("work".into(), Default::default()).await.unwrap() {
             message.delivery.acker.reject(Default::default()).await.unwrap();
         }
-        // By then, the dead letters have waited for longer than a client's publish would.
-        assert_eq!(amqp::publish(&channel, "dead", b"probe", SOON).await.unwrap(), Some(false));
+        // The dead letters wait for as long as this publish, which has its only copy in the node's memory.
+        assert_eq!(amqp::publish(&channel, "dead", b"probe", Duration::from_secs(6)).await.unwrap(), None);
     });
     cluster[0].stop(Stop::Kill);
     cluster.start_all();
