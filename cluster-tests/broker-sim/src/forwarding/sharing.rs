@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use warren_broker::policy::Kind;
 use warren_client::amqp091::Client;
 use warren_proto::amqp091::BasicConsume;
 use warren_shovel::control;
@@ -56,7 +57,7 @@ pub async fn left_consumer(world: &World) -> Attempt {
             take(queue, numbers.clone()).await?;
         }
     }
-    shovels::delete(world, "s").await
+    tear_down(world).await
 }
 
 /// The second consumer is a stranger, as the link of another cluster would be.
@@ -86,6 +87,11 @@ pub async fn shared_upstream_queue(world: &World) -> Attempt {
         expect(queue, 30..40).await?;
     }
     stranger.close().await;
+    tear_down(world).await
+}
+
+async fn tear_down(world: &World) -> Attempt {
+    crate::drawn::policy::clear(world, 0, Kind::Policy, "p").await?;
     shovels::delete(world, "s").await
 }
 
