@@ -81,9 +81,6 @@ def check_deletion(run: Scenario, node: Node, client: Amqp) -> None:
 
 def check_lost_majority(run: Scenario, node: Node, client: Amqp) -> None:
     publisher = unconfirmed(node)
-    # Only the messages of a publisher that a queue knows wait for its majority.
-    publisher.socket.sendall(message("amq.fanout", "", b"first"))
-    publisher.all(spec.Queue.Purge(queue=name) for name in NAMES)
     peers = json.loads(run.options.peers)
     try:
         for pid in peers:
