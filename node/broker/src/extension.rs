@@ -21,13 +21,16 @@ pub struct Author<'a> {
     pub may_manage: &'a dyn Fn(&str) -> bool,
 }
 
-/// A shovel in the state `terminated`.
+/// A shovel in the state `terminated`, or a federation link in the state `error`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedShovel {
     /// Its virtual host. A static shovel has none.
     pub vhost: Option<String>,
-    /// The name of its parameter, or its name in the configuration.
+    /// The name of its parameter, or its name in the configuration. A link has that of its exchange or queue.
     pub name: String,
+    /// The upstream of a link.
+    #[serde(default)]
+    pub upstream: Option<String>,
     /// Its latest error, which holds no credentials.
     pub reason: String,
 }
@@ -40,7 +43,7 @@ pub trait Extension: Any + Send + Sync {
     /// The type and state of each shovel and link on this node.
     fn worker_states(&self) -> Vec<(&'static str, &'static str)>;
 
-    /// The shovels on this node that have been `terminated` for at least `duration`.
+    /// The shovels and links on this node that have been failing for at least `duration`.
     fn failed_shovels(&self, duration: Duration) -> Vec<FailedShovel>;
 
     /// Describes the static shovels, and those shovels and upstreams of these virtual hosts that connect to a broker by

@@ -358,8 +358,9 @@ impl Extension for Service {
 
     fn failed_shovels(&self, duration: Duration) -> Vec<FailedShovel> {
         let workers = self.workers.lock();
-        let shovels = workers.values().filter(|worker| worker.job.key.kind.is_shovel() && worker.job.removed.is_none());
-        shovels.filter_map(|worker| worker.report.failure(duration)).collect()
+        // A cutover watches its own links, and ends by making their upstream go away.
+        let lasting = workers.values().filter(|worker| worker.job.removed.is_none() && !worker.job.is_of_cutover());
+        lasting.filter_map(|worker| worker.report.failure(duration)).collect()
     }
 
     fn remote_links(&self, vhosts: &[String]) -> Vec<String> {

@@ -198,6 +198,7 @@ impl Report {
         (since.elapsed() >= duration).then(|| FailedShovel {
             vhost: status.vhost().map(str::to_owned),
             name: status.name().to_owned(),
+            upstream: (!status.kind().is_shovel()).then(|| status.key.upstream.clone()),
             reason: status.reason.clone().unwrap_or_default(),
         })
     }

@@ -83,7 +83,7 @@ pub enum Problem {
     UndecryptableUri,
     /// A boot has not applied some objects of its definitions.
     SkippedDefinitions,
-    /// A shovel cannot forward some or all of its messages.
+    /// A shovel or a federation link cannot forward some or all of its messages.
     ShovelFailed,
     /// A federation link cannot drain a queue that it has left at an upstream.
     StrandedUpstreamQueue,

@@ -1,4 +1,4 @@
-//! The finding about shovels that cannot forward, or that would lose their backlog with their connection.
+//! The finding about shovels and federation links that cannot forward, or that would lose their backlog with their connection.
 
 use warren_broker::extension::FailedShovel;
 
@@ -10,16 +10,20 @@ impl Rules<'_> {
     pub(super) fn shovels(&mut self) {
         let health = self.health;
         let failed = health.running().filter_map(Node::signs).flat_map(|signs| &signs.failed_shovels);
-        for FailedShovel { vhost, name, reason } in failed {
-            let shovel = match vhost {
-                Some(vhost) => format!("Shovel '{name}' in vhost '{vhost}'"),
-                None => format!("Static shovel '{name}'"),
+        for FailedShovel { vhost, name, upstream, reason } in failed {
+            let subject = match (vhost, upstream) {
+                (None, _) => format!("Static shovel '{name}'"),
+                (Some(vhost), None) => format!("Shovel '{name}' in vhost '{vhost}'"),
+                (Some(vhost), Some(upstream)) => {
+                    format!("The federation link from upstream '{upstream}' to '{name}' in vhost '{vhost}'")
+                }
             };
+            let listing = if upstream.is_some() { "federation_status" } else { "shovel_status" };
             // A static shovel belongs to no virtual host, so only a user who sees them all learns of it.
             if (self.is_visible)(vhost.as_deref().unwrap_or_default()) {
-                let reason = format!("{shovel} has a problem: {reason}");
-                let remedy = "Remove that cause, or correct the shovel's definition. This shows its state:";
-                self.add(Problem::ShovelFailed, &[], &[], reason, remedy, "warren ctl shovel_status".to_owned());
+                let reason = format!("{subject} has a problem: {reason}");
+                let remedy = "Remove that cause, or correct its definition. This shows its state:";
+                self.add(Problem::ShovelFailed, &[], &[], reason, remedy, format!("warren ctl {listing}"));
             }
         }
     }
