@@ -3,6 +3,7 @@
 
 const assert = require('node:assert/strict');
 const amqp = require('amqplib');
+const { once } = require('node:events');
 const { buffer } = require('node:stream/consumers');
 const { VHOST, QUEUE } = require('./driver');
 const { fill, keepOneCopy, take } = require('./queues');
@@ -159,8 +160,13 @@ module.exports = {
 
   async 'publishes for the queue of a dead node show as dropped'(ui) {
     const connection = await amqp.connect(`amqp://127.0.0.1:${ui.ports[1]}`);
-    const withoutConfirms = await connection.createChannel();
-    for (const body of ['a', 'b', 'c']) withoutConfirms.sendToQueue('stranded', Buffer.from(body));
+    for (const body of ['a', 'b', 'c']) {
+      const withoutConfirms = await connection.createChannel();
+      const closed = once(withoutConfirms, 'error');
+      withoutConfirms.sendToQueue('stranded', Buffer.from(body));
+      const [error] = await closed;
+      assert.match(error.message, /a publish without a confirm was dropped/);
+    }
     await ui.open('queues', '/', 'stranded');
     await ui.seesStat('Dropped', 3);
     await ui.sees('Published while the queue was unavailable', ui.card('Dropped messages'));
