@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use warren_broker::definitions::Rehearsal;
 use warren_broker::secret_rotation::Fingerprints;
 
-use super::readiness;
 use super::running_node::RunningNode;
+use super::{changed_defaults, readiness};
 use crate::boot::definitions::Definitions;
 use crate::boot::error::BootError;
 use crate::boot::first_boot;
@@ -90,6 +90,7 @@ async fn next_boot(configuration: &Configuration) -> Result<NextBoot, BootError>
             Ok(Some(obstacle)) => return Err(obstacle.into()),
             Err(error) => warnings.push(format!("{node} did not say whether it is ready for this release: {error}")),
         }
+        warnings.extend(changed_defaults::warnings(configuration, running).await);
     }
     check_definitions(configuration, running.as_ref(), &mut warnings).await?;
     listeners::check(settings)?;

@@ -8,7 +8,10 @@ mod lag;
 mod login;
 mod passwords;
 mod principal;
+mod rechecks;
+mod rehash;
 mod review;
+mod subscriber_queues;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -28,7 +31,10 @@ pub use account::{AccountRevoked, UserAccount};
 pub(crate) use inquiries::Inquiries;
 pub use lag::BackendLag;
 pub use principal::Principal;
-pub use subscriptions::{NoAnswer, SUBSCRIPTION_ARGUMENT, is_stomp_subscription};
+pub use rechecks::Standing;
+pub use subscriber_queues::{SUBSCRIPTION_ARGUMENT, is_private_queue, is_stomp_subscription};
+pub(crate) use rehash::Rehashes;
+pub use subscriptions::NoAnswer;
 use warren_cluster::metadata::Metadata;
 use warren_queue_host::stats::Stats;
 pub use watch::{Revoked, Watch};
@@ -40,6 +46,7 @@ pub struct Access {
     pub(crate) metadata: Metadata,
     pub(crate) stats: Arc<Stats>,
     pub(crate) passwords: Arc<Passwords>,
+    pub(crate) rehashes: Rehashes,
     /// Stands in for an unknown user, so that checking a password takes as long for unknown names.
     pub(crate) decoy_user: User,
 }
@@ -115,14 +122,28 @@ impl Access {
         permission: Permission,
         resource: Resource<'_>,
     ) -> Result<(), BrokerError> {
-        let allowed = user.recheck(user.may_use(&self.metadata, vhost, permission, resource));
+        self.review(user, vhost, permission, resource, Standing::InUse)
+    }
+
+    /// [`recheck`](Self::recheck) for a holder that stays after a refusal, and takes a withdrawn permission up again
+    /// once it is granted.
+    pub fn review(
+        &self,
+        user: &Arc<Principal>,
+        vhost: &str,
+        permission: Permission,
+        resource: Resource<'_>,
+        standing: Standing,
+    ) -> Result<(), BrokerError> {
+        let allowed = user.recheck(user.may_use(&self.metadata, vhost, permission, resource), standing);
         if allowed { Ok(()) } else { Err(resource_refused(user, vhost, permission, resource)) }
     }
 
     /// [`recheck`](Self::recheck) for the access to the virtual host.
     pub fn recheck_vhost(&self, user: &Arc<Principal>, vhost: &str) -> Result<(), BrokerError> {
         self.require_vhost(vhost)?;
-        if user.recheck(user.may_enter(&self.metadata, vhost)) { Ok(()) } else { Err(vhost_refused(user, vhost)) }
+        let allowed = user.recheck(user.may_enter(&self.metadata, vhost), Standing::InUse);
+        if allowed { Ok(()) } else { Err(vhost_refused(user, vhost)) }
     }
 
     fn require_vhost(&self, vhost: &str) -> Result<(), BrokerError> {

@@ -39,10 +39,12 @@ pub(super) const METRICS: &[Key] = &[
         .boolean(|s| &mut s.prometheus.endpoint.per_object),
     key(
         "prometheus.authentication.enabled",
-        "false",
-        "requires the password or token of a user with the `monitoring` or `administrator` tag",
+        "",
+        "whether every scrape needs the password or token of a user with the `monitoring` or `administrator` tag, or none \
+         does",
     )
-    .boolean(|s| &mut s.prometheus.endpoint.authentication),
+    .parsed(|d, _, v| set(&mut d.settings.prometheus.endpoint.authentication, value::boolean(v).map(Some)))
+    .unset("[only for names](metrics.md#logins)"),
     key(
         "statistics.enabled",
         "true",
