@@ -7,6 +7,7 @@ import os
 import time
 
 from celery import Celery
+from celery.worker.request import Request
 from kombu import Exchange, Queue
 
 app = Celery("tasks", broker=os.environ["CELERY_BROKER"])
@@ -39,7 +40,15 @@ def note(*words):
         notes.write(line)
 
 
-@app.task
+class NotedRequest(Request):
+    """Notes when the worker's main process has learnt that its child runs the task."""
+
+    def on_accepted(self, pid, time_accepted):
+        super().on_accepted(pid, time_accepted)
+        note("accepted", *self.args)
+
+
+@app.task(Request=NotedRequest)
 def add(name):
     note("done", name)
 

@@ -76,6 +76,8 @@ def body(run):
     worker = Worker(os.environ)
     try:
         noted("done priority-1")
+        # If Celery stops before this, it never reads the task's result, and its child waits 30 seconds for that.
+        noted("accepted priority-1")
         done = [line for line in lines() if line.startswith("done priority")]
         run.equal("the highest priority first", done, [f"done priority-{n}" for n in (9, 5, 1)])
     finally:
