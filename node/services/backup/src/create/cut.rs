@@ -19,8 +19,8 @@
 //! - A shovel or link with the `ack-mode` `on-publish` or `no-ack` has taken messages that its destination does not
 //!   confirm within `TRANSIT_TIMEOUT`.
 //! - A shovel or link fails or is stopped, and cannot wait for the end of the round to acknowledge what it has moved.
-//! - An earlier atomic commit is not decided within `TRANSIT_TIMEOUT`, or a later one cannot wait for the end of the
-//!   round.
+//! - An earlier atomic commit is not decided in time, which includes any queue with such commits that has no leader. Or
+//!   a later commit cannot wait for the end of the round.
 //! - The results of an earlier atomic commit do not reach their targets in time, and cannot be [saved](super::results).
 //! - The outbox of a queue that was deleted earlier does not drain within `DRAIN_TIMEOUT`.
 //! - The only node or most nodes of a deleted durable queue are down, and no earlier backup or standby has seen that

@@ -11,6 +11,7 @@ use super::writer::Upload;
 use super::{Backup, QueueCopy};
 use crate::leases::Gap;
 use crate::protocol::Operation;
+use crate::protocol::answers::LateResults;
 use crate::{QueueName, Result};
 
 /// What remains after the wait for the results of earlier commits.
@@ -24,7 +25,14 @@ pub struct Late {
 
 impl Backup<'_> {
     pub(super) fn await_results(&self) -> Result<Late> {
-        Ok(Late { sources: self.link.late_results()?.sources, warnings: Vec::new() })
+        let LateResults { sources, undecided } = self.link.late_results()?;
+        let warn = |source: &QueueName| {
+            format!(
+                "{source} may not have applied an earlier atomic commit, whose message and results may be missing: \
+                 repeat the backup once that queue has a leader"
+            )
+        };
+        Ok(Late { sources, warnings: undecided.iter().map(warn).collect() })
     }
 
     /// Must come before any queue is opened. A result that has left its source by now is then found in its target.

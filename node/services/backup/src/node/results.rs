@@ -13,11 +13,16 @@ use crate::{Error, QueueName};
 
 /// How long a backup waits for results. One that is saved on its way may also be saved in its target.
 const LATE_AFTER: Duration = Duration::from_secs(2);
+/// How long a backup waits for the sources to apply their logs. It outlasts an election.
+const UNDECIDED_AFTER: Duration = Duration::from_secs(5);
 
 impl Node {
     pub(super) async fn late_results(&self) -> LateResults {
-        let groups = self.broker.queue_hosts().await_results(LATE_AFTER).await;
-        LateResults { sources: groups.into_iter().filter_map(|group| self.name_of(group)).collect() }
+        let hosts = self.broker.queue_hosts();
+        let names = |groups: Vec<GroupId>| groups.into_iter().filter_map(|group| self.name_of(group)).collect();
+        // The commits come first, since each one that is applied adds results.
+        let undecided = names(hosts.await_commits(UNDECIDED_AFTER).await);
+        LateResults { undecided, sources: names(hosts.await_results(LATE_AFTER).await) }
     }
 
     pub(super) async fn scan_results(&self, source: &QueueName) -> Result<ResultScans> {

@@ -84,6 +84,8 @@ pub struct QueuePart {
 pub struct Survey {
     pub users: Vec<String>,
     pub vhosts: Vec<String>,
+    /// The cluster's `internal_cluster_id`.
+    pub cluster: Option<String>,
     /// Always true. The tool of 0.10 refuses a cluster that does not send it.
     pub has_warren_0_8: bool,
     /// Whether the node knows the operation `Search`.
@@ -131,6 +133,8 @@ pub struct Drains {
 #[serde(default)]
 pub struct LateResults {
     pub sources: Vec<QueueName>,
+    /// The queues whose logs may have an earlier commit that is not applied yet.
+    pub undecided: Vec<QueueName>,
 }
 
 /// Answers `ScanResults`.
