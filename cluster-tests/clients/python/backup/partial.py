@@ -34,7 +34,8 @@ def test_parts_are_restored(site: Site) -> None:
     site.run("ctl", "delete_user", "app")
     for name in ("quorum", "classic"):
         site.channel.queue_delete(name)
-    site.run("backup", "restore", backup, "--vhost", "shop", status=1, says='user "app" does not exist')
+    site.run("backup", "restore", backup, "--vhost", "shop", says='did not restore the permissions of user "app"')
+    site.run("backup", "restore", backup, "--vhost", "shop", "--users", status=1, says='user "app" does not exist')
     assert [line["payload"] for line in site.export("orders", "shop")] == ["order"]
 
     # An application has declared its queue again, with another type.
@@ -56,3 +57,8 @@ def test_parts_are_restored(site: Site) -> None:
     site.declare("quorum", "quorum", max_length=1, **route)
     site.run("backup", "restore", backup, status=REFUSED, says="length limit")
     assert (site.depth("quorum"), site.depth("classic")) == (0, len(saved))
+
+    # The deleted user returns only when that is asked for.
+    site.http("GET", "users/app", 404)
+    site.run("backup", "restore", backup, "--users", status=REFUSED, says="length limit")
+    site.http("GET", "users/app")

@@ -135,7 +135,7 @@ def by_backup(home: Site, peer: Site, _: list[dict], files: Path) -> None:
     for name, source, target in [("there", peer, home), ("back", home, peer)]:
         source.tool("backup", "create", files / name)
         source.api("DELETE", f"vhosts/{source.v}")
-        target.tool("backup", "restore", files / name, "--vhost", target.vhost)
+        target.tool("backup", "restore", files / name, "--vhost", target.vhost, "--users")
 
 
 def by_lines(home: Site, peer: Site, queues: list[dict], files: Path) -> None:

@@ -100,6 +100,7 @@ struct Backup<'a> {
 impl Backup<'_> {
     fn write(&self, manifest: &mut Manifest) -> Result<()> {
         self.link.require_supported_cluster()?;
+        manifest.cluster = self.link.survey()?.cluster;
         let mut copies = Vec::new();
         let copied = self.scans.keep_during(scans::RENEWAL, || self.copy_all(manifest, &mut copies));
         for copy in copies {

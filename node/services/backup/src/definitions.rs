@@ -35,6 +35,11 @@ pub struct ExceededLimits {
 }
 
 impl Definitions {
+    /// The name of the cluster that has exported the definitions.
+    pub fn cluster_name(&self) -> String {
+        self.0.get("original_cluster_name").and_then(Value::as_str).unwrap_or_default().to_owned()
+    }
+
     /// Removes everything outside `vhost`, including the users, which belong to the whole cluster.
     pub fn keep_vhost(&mut self, vhost: &str) -> Result<()> {
         for section in Vec::from_iter(self.0.keys().cloned()) {
@@ -144,7 +149,7 @@ impl Definitions {
         self.0.get(section).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
-    fn remove(&mut self, section: &str, unwanted: &dyn Fn(&Value) -> bool) -> Vec<Value> {
+    pub fn remove(&mut self, section: &str, unwanted: &dyn Fn(&Value) -> bool) -> Vec<Value> {
         let Some(Value::Array(items)) = self.0.get_mut(section) else { return Vec::new() };
         items.extract_if(.., |item| unwanted(item)).collect()
     }

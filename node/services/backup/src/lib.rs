@@ -14,6 +14,7 @@
 #![recursion_limit = "256"]
 #![allow(clippy::disallowed_methods, reason = "the tools work on an operator's real files, on threads of their own")]
 
+mod access;
 mod archive;
 pub mod cli;
 mod create;

@@ -11,6 +11,7 @@ use serde_json::Value;
 use warren_client::Receipt;
 use warren_metastore::records::QueueMark;
 
+use crate::access::Target;
 use crate::definitions::{Definitions, ExceededLimits, Steps};
 use crate::format::line;
 use crate::format::manifest::{Limits, QueueEntry};
@@ -59,6 +60,9 @@ pub struct RestoreOptions {
     /// Sets the backup's policies even if they drop waiting messages or end a federation link
     #[arg(long)]
     pub force: bool,
+    /// Also restores users and permissions into a cluster that is not new, which brings deleted ones back
+    #[arg(long)]
+    pub users: bool,
     /// Also starts the shovels and upstreams that connect to other brokers, and take their messages
     #[arg(long, conflicts_with = "drill")]
     pub remote_links: bool,
@@ -271,19 +275,34 @@ impl Restore<'_> {
 
     fn select(&self) -> Result<(Definitions, Vec<QueueEntry>)> {
         let mut definitions = Definitions(self.archive.definitions()?);
+        let origin = definitions.cluster_name();
         let mut queues = self.archive.manifest.queues.clone();
         let RestoreOptions { vhost, queue, .. } = self.options;
         if let Some(vhost) = vhost.as_deref().or(queue.as_ref().map(|_| "/")) {
-            let existing = self.link.survey()?;
             definitions.keep_vhost(vhost)?;
             queues.retain(|entry| entry.vhost == vhost && queue.as_ref().is_none_or(|name| *name == entry.name));
-            match (queue, queues.first()) {
-                (None, _) => definitions.keep_known_users(&existing, self.progress),
-                (Some(_), Some(entry)) => definitions.keep_queue(entry, &existing),
-                (Some(name), None) => {
-                    return Err(Error::QueueNotInBackup(QueueName { vhost: vhost.to_owned(), name: name.clone() }));
-                }
+        }
+
+        let existing = self.link.survey()?;
+        if let Some(name) = queue {
+            let vhost = vhost.as_deref().unwrap_or("/").to_owned();
+            let entry =
+                queues.first().ok_or_else(|| Error::QueueNotInBackup(QueueName { vhost, name: name.clone() }))?;
+            definitions.keep_queue(entry, &existing);
+            if self.options.users {
+                self.progress.warn("a restore of one queue changes no users or permissions".to_owned());
             }
+            return Ok((definitions, queues));
+        }
+
+        if !self.options.users {
+            let target = Target::read(self.link, &existing)?;
+            if !target.is_new(self.archive.manifest.cluster.as_deref(), &origin) {
+                target.leave_alone(&mut definitions).into_iter().for_each(|notice| self.progress.notify(notice));
+            }
+        }
+        if vhost.is_some() {
+            definitions.keep_known_users(&existing, self.progress);
         }
         Ok((definitions, queues))
     }

@@ -45,6 +45,7 @@ pub fn routes() -> Vec<Route> {
             "queue:string?",
             "append:boolean?",
             "again:boolean?",
+            "users:boolean?",
             "remote_links:boolean?",
             "drill:boolean?",
             "allow_overflow:boolean?",

@@ -77,6 +77,9 @@ pub struct Manifest {
     /// The backup's random id. It has 53 bits, so that any JSON parser reads it exactly.
     pub id: u64,
     pub warren_version: String,
+    /// The `internal_cluster_id` of the cluster that was backed up. Backups before 0.11 lack it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
     pub started: String,
     pub finished: String,
     /// What the backup is known to lack, besides skipped queues.

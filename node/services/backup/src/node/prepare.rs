@@ -16,7 +16,7 @@ use warren_broker::{clock, field_json};
 use warren_management::{Error as NodeError, Result, definitions};
 use warren_metastore::machine::Write;
 use warren_metastore::records::{
-    Hold, LinkName, MqttRetained, MqttSession, QueueKind, RestoreProgress, UpstreamQueue, User,
+    Cluster, Hold, LinkName, MqttRetained, MqttSession, QueueKind, RestoreProgress, UpstreamQueue, User,
 };
 use warren_proto::message::Message;
 
@@ -37,6 +37,7 @@ impl Node {
         let users = User::list(view.tree())?.iter().map(|user| user.name.to_string()).collect();
         Ok(Survey {
             users,
+            cluster: Cluster::internal_id(view.tree())?,
             has_warren_0_8: true,
             can_search: true,
             vhosts: view.vhosts().map(|vhost| vhost.name.to_string()).collect(),

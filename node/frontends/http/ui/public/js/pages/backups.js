@@ -42,6 +42,7 @@ function createBackup() {
 const RESTORE_FLAGS = Object.entries({
   append: "Also fill queues that already have messages",
   again: "Start anew in queues that have had this backup before",
+  users: "Also restore users and permissions, which brings deleted users and old passwords back",
   remote_links: "Also start shovels and upstreams that take messages from other brokers",
   drill: "Drill: start no link to another broker, and fill queues without a dead-letter route",
   restart_ttl: "Give each message its whole time to live again",
