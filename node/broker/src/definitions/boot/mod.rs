@@ -4,6 +4,7 @@
 //! cannot be forced either. So it skips the objects that are unusable or would lose messages, applies the rest, and tries
 //! the skipped ones again at the next boot.
 
+mod entry;
 mod object;
 mod record;
 mod selection;
@@ -22,6 +23,7 @@ use crate::Broker;
 use crate::changes::{Mode, Plan, Tense};
 use crate::operations::Actor;
 use crate::operations::rules::ATTEMPTS;
+use entry::Entry;
 use object::{OPERATOR, Object, POLICY};
 pub use record::{APPLIED, SKIPPED, Skipped};
 use record::{Fingerprints, MAX_STORED_SKIPS};
@@ -30,7 +32,7 @@ use selection::{Pending, select};
 /// The files of a node's configuration.
 pub struct Files {
     names: Vec<String>,
-    objects: Vec<Vec<Object>>,
+    entries: Vec<Vec<Entry>>,
     /// Of all contents.
     hash: String,
 }
@@ -46,7 +48,7 @@ impl Files {
     /// The `documents`, each with the name of its file, in the order in which they are imported.
     pub fn new(documents: Vec<(String, Document)>, hash: String) -> Self {
         let (names, objects) = documents.into_iter().map(|(name, document)| (name, Object::all(document))).unzip();
-        Files { names, objects, hash }
+        Files { names, entries: Entry::all(objects), hash }
     }
 
     /// Tries the import that the next boot would make on the node with the directory `data`. Fails if that boot would
@@ -73,7 +75,7 @@ impl Files {
     }
 
     fn fingerprints(&self) -> Fingerprints {
-        self.objects.iter().flatten().flat_map(Object::fingerprints).collect()
+        self.entries.iter().flatten().flat_map(Entry::recorded).collect()
     }
 
     /// Blocks.
@@ -86,7 +88,7 @@ impl Files {
             [None, None] if has_hash() => self.fingerprints(),
             records => records.into_iter().flatten().flatten().collect(),
         };
-        let files = self.names.iter().zip(select(&self.objects, &known, view));
+        let files = self.names.iter().zip(select(&self.entries, &known, view));
         files.map(|(file, pending)| Sieve { file, pending, skipped: Vec::new() }).collect()
     }
 }

@@ -104,7 +104,7 @@ pub(super) const OPERATOR: &str = "operator policy";
 
 /// The fingerprints of a user's password, tags and limits. Commands change each of them alone, so a new tag in the file
 /// must not bring an old password back.
-pub(super) fn user_parts(of: &document::User) -> [u64; 3] {
+fn user_parts(of: &document::User) -> [u64; 3] {
     [
         json!(["password", of.name, of.password, of.password_hash, of.hashing_algorithm]),
         json!(["tags", of.name, of.tags]),

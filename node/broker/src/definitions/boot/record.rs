@@ -2,7 +2,8 @@
 //!
 //! The cluster and each node keep the fingerprints of the objects that their latest import has applied. An object
 //! counts as changed only if both lack it. The cluster's record keeps a new node from applying the whole file again, and
-//! the node's keeps one that still has an older file from undoing the newer one.
+//! the node's keeps one that still has an older file from undoing the newer one. An entry that a later one overrides does
+//! [not count as applied](super::entry::Entry::recorded).
 
 use std::collections::BTreeSet;
 use std::io;

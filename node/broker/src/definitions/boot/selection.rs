@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use warren_metastore::projections::View;
 use warren_metastore::records::User;
 
-use super::object::{Object, user_parts};
+use super::entry::Entry;
+use super::object::Object;
 use super::record::Fingerprints;
 use crate::definitions::document;
 
@@ -14,20 +15,23 @@ use crate::definitions::document;
 pub(super) struct Pending {
     /// Without the parts that have not changed.
     pub object: Object,
-    /// Those of the object as the file has it, its own first.
+    /// The fingerprint of the object as the file has it.
+    id: u64,
+    /// What a boot [records](Entry::recorded) once the object is applied.
     pub fingerprints: Vec<u64>,
 }
 
 impl Pending {
     /// Identifies it in the list of skipped objects.
     pub fn id(&self) -> String {
-        format!("{:016x}", self.fingerprints[0])
+        format!("{:016x}", self.id)
     }
 }
 
 /// For each file, the objects that are not `known`, and the transient ones that the cluster has lost.
-pub(super) fn select(files: &[Vec<Object>], known: &Fingerprints, view: &View) -> Vec<Vec<Pending>> {
-    let lost: BTreeSet<(&str, &str, &str)> = files.iter().flatten().filter_map(|of| lost_transient(of, view)).collect();
+pub(super) fn select(files: &[Vec<Entry>], known: &Fingerprints, view: &View) -> Vec<Vec<Pending>> {
+    let entries = files.iter().flatten();
+    let lost: BTreeSet<(&str, &str, &str)> = entries.filter_map(|entry| lost_transient(&entry.object, view)).collect();
     let is_lost = |object: &Object| match object {
         Object::Binding(of) => {
             let vhost = of.vhost.as_deref().unwrap_or_default();
@@ -39,22 +43,24 @@ pub(super) fn select(files: &[Vec<Object>], known: &Fingerprints, view: &View) -
 
     // A later entry of the same name overrides an earlier one, so it is applied again when the earlier one changes.
     let mut overwritten = BTreeSet::new();
-    let mut pending = |object: &Object| {
+    let mut pending = |entry: &Entry| {
+        let object = &entry.object;
+        let known_parts = entry.known_parts(known);
         let identity = object.identity();
         let overrides = identity.is_some_and(|identity| overwritten.contains(&identity));
-        if !overrides && known.contains(&object.fingerprint()) && !is_lost(object) {
+        if !overrides && !known_parts.contains(&false) && !is_lost(object) {
             return None;
         }
         overwritten.extend(identity);
 
-        let fingerprints = object.fingerprints().collect();
+        let id = object.fingerprint();
         let object = match object {
-            Object::User(of) if !overrides => Object::User(changed_parts(of, known, view)),
+            Object::User(of) if !overrides => Object::User(changed_parts(of, &known_parts[1..], view)),
             other => other.clone(),
         };
-        Some(Pending { object, fingerprints })
+        Some(Pending { object, id, fingerprints: entry.recorded().collect() })
     };
-    files.iter().map(|objects| objects.iter().filter_map(&mut pending).collect()).collect()
+    files.iter().map(|entries| entries.iter().filter_map(&mut pending).collect()).collect()
 }
 
 /// The kind, virtual host and name of a queue or exchange that has ended by itself.
@@ -71,11 +77,11 @@ fn lost_transient<'a>(object: &'a Object, view: &View) -> Option<(&'static str, 
 }
 
 /// A user's entry that leaves an existing user's password, tags and limits alone unless the file has changed them.
-fn changed_parts(of: &document::User, known: &Fingerprints, view: &View) -> document::User {
+fn changed_parts(of: &document::User, known_parts: &[bool], view: &View) -> document::User {
     let mut user = of.clone();
     let Ok(Some(existing)) = User::get(view.tree(), &of.name) else { return user };
 
-    let [keeps_password, keeps_tags, keeps_limits] = user_parts(of).map(|part| known.contains(&part));
+    let &[keeps_password, keeps_tags, keeps_limits] = known_parts else { return user };
     if keeps_password {
         user.password = None;
         user.password_hash = None;
