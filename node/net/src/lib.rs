@@ -5,6 +5,7 @@
 //!
 //! [`TlsOptions`] parses the keys under a prefix such as `ssl_options`. From them come a [`TlsAcceptor`] for listeners,
 //! a [`TlsConnector`] for outgoing connections, or [`PeerTls`] for both ends of connections between nodes.
+//! Nodes without certificates use [`SecretTls`].
 //!
 //! Beneath them, [`tcp`] is the one place that opens sockets and resolves names, for real or in a simulation.
 
@@ -15,6 +16,7 @@ mod dispatch;
 #[doc(hidden)]
 pub mod fuzzing;
 mod listener;
+mod local_request;
 mod proxy;
 mod socket;
 #[cfg(test)]
@@ -26,9 +28,10 @@ mod unix;
 pub use descriptors::{ConnectionLimit, reserved_descriptors};
 pub use dispatch::AmqpDispatch;
 pub use listener::{Handler, Listener, ListenerOptions, TcpOptions};
-pub use socket::{PROXY_HEADERS, Socket, UNIX_ADDRESS, is_reset};
+pub use local_request::{is_local_host, is_local_request};
+pub use socket::{Socket, UNIX_ADDRESS, is_reset};
 pub use tls::{
-    Applied, Certificate, CertificateFile, HandshakeError, LoginFrom, PeerTls, SanType, TlsAcceptor, TlsConnector,
-    TlsError, TlsInfo, TlsOptions, forward_proxy, http_agent,
+    Applied, Certificate, CertificateFile, HandshakeError, LoginFrom, PeerHello, PeerTls, SanType, SecretTls,
+    TlsAcceptor, TlsConnector, TlsError, TlsInfo, TlsOptions, forward_proxy, http_agent,
 };
 pub use unix::check_socket_path;

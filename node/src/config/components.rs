@@ -13,6 +13,7 @@ use warren_broker::membership::formation::Peer;
 use warren_broker::{Broker, Limits, NodeConfig};
 use warren_metastore::records::Cluster;
 use warren_proto::amqp091::{FieldTable, FieldValue, Tuning};
+use warren_raft::transport::Encryption;
 
 use super::Configuration;
 use super::settings::{Mechanism, NodeName, Seed, Settings};
@@ -46,6 +47,7 @@ pub fn node_config_of(node: &NodeName, settings: &Settings, node_dir: &Path, sec
         previous_secret: None,
         accept_previous_secret: settings.peer.accept_previous_secret,
         peer_tls: settings.tls.peers.clone(),
+        peer_encryption: if settings.peer.encryption { Encryption::Preferred } else { Encryption::OnRequest },
         peers: peers.collect(),
         discovery: settings.discovery(),
         cluster_name: settings.cluster.name.clone(),

@@ -192,7 +192,7 @@ const OTHERS: &str = "
     mqtt.min_session_retention_seconds
     mqtt.prefetch mqtt.receive_maximum mqtt.retained_message_store mqtt.shared_subscriptions mqtt.sparkplug
     mqtt.ssl_cert_login mqtt.tcp_listen_options. mqtt.topic_ mqtt.validation mqtt.vhost node_tags. peer.port
-    mqtt.star_is_wildcard peer.accept_previous_secret
+    mqtt.star_is_wildcard peer.accept_previous_secret peer.encryption
     prometheus.path prometheus.return_per_object_metrics prometheus.ssl. prometheus.tcp.compress
     prometheus.tcp.idle_timeout prometheus.tcp.port queue_leader_locator queue_master_locator quorum_queue.
     queue_leader_return. rabbitmq_compatibility restrict_guest_user

@@ -390,6 +390,8 @@ pub struct Peer {
     pub port: u16,
     /// Whether the previous cluster secret opens links too.
     pub accept_previous_secret: bool,
+    /// Whether connections without certificates are encrypted between hosts.
+    pub encryption: bool,
 }
 
 /// The default port of the peer and admin listener.
@@ -529,7 +531,7 @@ impl Default for Settings {
             metadata: Default::default(),
             queues: Default::default(),
             commands_soft_limit: 0,
-            peer: Peer { ip: None, port: PEER_PORT, accept_previous_secret: false },
+            peer: Peer { ip: None, port: PEER_PORT, accept_previous_secret: false, encryption: true },
             log: Log {
                 console: output(true),
                 file: output(false),

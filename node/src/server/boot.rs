@@ -47,7 +47,9 @@ impl Server {
         data.place_admin_socket()?;
         if configuration.settings.tls.peers.as_ref().is_some_and(|tls| !tls.is_required()) {
             // Print to standard error, so that no log level hides the warning.
-            complain!("Warning: peers without TLS are still accepted; set peer.tls.required = true once all have it");
+            complain!(
+                "Warning: peers without a certificate are still accepted; set peer.tls.required = true once all have one"
+            );
         }
         let secret = data_dir::secret(dir, configuration.secret.as_deref())?;
         configuration.previous_secret = data_dir::previous_secret(dir, configuration.previous_secret.as_deref())?;

@@ -82,7 +82,7 @@ pub(super) const TLS: &[Key] = &[
     key("peer.tls.*", "", "the TLS options [between nodes](../guides/security.md#tls-between-nodes)")
         .parsed(tls::peer_option)
         .also(&["peer.tls.*.*"]),
-    key("peer.tls.required", "false", "refuses peers and remote commands without TLS")
+    key("peer.tls.required", "false", "refuses peers and remote commands without a certificate")
         .parsed(|d, _, v| set(&mut d.tls.peers_required, value::boolean(v)))
         .shown(|s| s.tls.peers.as_ref().is_some_and(|tls| tls.is_required()).into()),
 ];
