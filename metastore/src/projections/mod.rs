@@ -46,7 +46,7 @@ pub use policies::{Applied, Policies};
 pub use queue_target::QueueTarget;
 pub use router::{HistoryExchanges, Hop, Routed};
 pub use stamped::StampedHeaders;
-pub use topic::{MAX_HASH_WORDS, hash_words, topic_matches};
+pub use topic::{MAX_HASH_WORDS, has_wildcard, hash_words, topic_matches};
 pub use topic_permission::TopicPermissionView;
 pub use vhost::VhostView;
 

@@ -103,6 +103,17 @@ fn matches_everything(expression: &str) -> bool {
     matches!(expression, ".*" | "^.*" | "^.*$" | ".*$")
 }
 
+/// Whether `pattern`, which was compiled from `expression`, matches every name that begins with `prefix`.
+///
+/// An expression that lists what it allows can match an unforeseen character after the prefix only by leaving the rest
+/// of the name open. An expression that lists what it forbids may match that character and still exclude some names,
+/// so the answer for such an expression is always no.
+pub(super) fn matches_all_from(prefix: &str, expression: &str, pattern: &ResourcePattern) -> bool {
+    const EXCLUSIONS: [&str; 12] = ["(?!", "(?<!", "[^", "[:^", r"\B", r"\b", r"\D", r"\H", r"\P", r"\S", r"\V", r"\W"];
+    !EXCLUSIONS.iter().any(|exclusion| expression.contains(exclusion))
+        && pattern.matches(&format!("{prefix}{}", char::MAX))
+}
+
 /// What a user may do in a vhost.
 #[derive(Clone, Debug)]
 pub struct PermissionView {
@@ -129,6 +140,11 @@ impl PermissionView {
     pub fn allows_with(&self, access: Access, resource: &str, matches: impl FnOnce(&str) -> bool) -> bool {
         let name = if resource.is_empty() { DEFAULT_EXCHANGE } else { resource };
         matches_everything(self.expression(access)) || matches(name)
+    }
+
+    /// Whether the user may do this to every queue or exchange whose name begins with `prefix`. In doubt, it may not.
+    pub fn allows_all_from(&self, access: Access, prefix: &str) -> bool {
+        matches_all_from(prefix, self.expression(access), &self.pattern(access))
     }
 
     /// One of the expressions. It is compiled now unless it is cached.
@@ -168,6 +184,26 @@ mod tests {
             ("^amq\\.default$", "amq.default", true),
         ] {
             assert_eq!(ResourcePattern::new(expression).matches(name), expected, "{expression} {name}");
+        }
+    }
+
+    #[test]
+    fn only_an_expression_that_leaves_the_rest_open_covers_a_prefix() {
+        for (expression, prefix, expected) in [
+            (".*", "", true),
+            ("^team", "team.", true),
+            (r"^(team\..*|amq\.default)$", "team.", true),
+            ("", "", false),
+            ("^team", "", false),
+            (r"^team\.", "team", false),
+            ("^team$", "team", false),
+            ("^team[a-z]*$", "team", false),
+            (r"^team\b", "team", false),
+            ("^(?!payroll)", "", false),
+            ("^[^p]", "", false),
+        ] {
+            let covers = matches_all_from(prefix, expression, &ResourcePattern::new(expression));
+            assert_eq!(covers, expected, "{expression} {prefix}");
         }
     }
 

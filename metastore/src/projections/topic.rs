@@ -26,6 +26,12 @@ pub fn hash_words(key: &[u8]) -> usize {
     words(key).iter().filter(|word| **word == b"#").count()
 }
 
+/// Whether a text has a word that is a wildcard in a binding key. A name that has such a word must not be put into a
+/// permission for binding keys, where it would stand for the topics of other names too.
+pub fn has_wildcard(text: &str) -> bool {
+    text.split('.').any(|word| matches!(word, "*" | "#"))
+}
+
 /// Whether a topic exchange's binding matches a routing key. It builds a table of that one binding, so it is slow.
 pub fn topic_matches(binding_key: &[u8], routing_key: &[u8]) -> bool {
     let mut table = Topic::default();

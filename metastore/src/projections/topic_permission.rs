@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use super::pattern_cache::compiled;
-use super::permission::{Access, ResourcePattern};
+use super::permission::{Access, ResourcePattern, matches_all_from};
+use super::topic::has_wildcard;
 use crate::records::{Stored, TopicPermission};
 
 /// What RabbitMQ takes an empty expression for: the empty topic alone.
 const EMPTY: &str = "^$";
+const CLIENT_ID: &str = "{client_id}";
 
 /// Which topics of an exchange a user may publish to and bind from.
 #[derive(Clone, Debug)]
@@ -23,7 +25,7 @@ impl TopicPermissionView {
 
     /// Whether an expression uses `{client_id}`.
     pub fn names_client_id(&self) -> bool {
-        self.record.write.contains("{client_id}") || self.record.read.contains("{client_id}")
+        self.record.write.contains(CLIENT_ID) || self.record.read.contains(CLIENT_ID)
     }
 
     /// The permission as it applies to one MQTT client.
@@ -42,51 +44,80 @@ impl TopicPermissionView {
         self.pattern(access).matches(&String::from_utf8_lossy(topic))
     }
 
-    /// One of the expressions, with its variables replaced. It is compiled now unless it is cached.
+    /// Whether the user may publish with any routing key. In doubt, it may not.
+    pub fn allows_all_routing_keys(&self) -> bool {
+        matches_all_from("", &self.record.write, &self.pattern(Access::Write))
+    }
+
+    /// One of the expressions, with its variables replaced. It is compiled now unless it is cached. The expression for
+    /// reading matches nothing if the value of one of its variables [has a wildcard](has_wildcard).
     pub fn pattern(&self, access: Access) -> Arc<ResourcePattern> {
         let expression = match access {
             Access::Write => &self.record.write,
             Access::Read => &self.record.read,
             Access::Configure => return Arc::new(ResourcePattern::Nothing),
         };
-        match &self.client_id {
-            Some(client_id) => pattern(&expression.replace("{client_id}", &regex::escape(client_id)), &self.record),
-            None => pattern(expression, &self.record),
+        if expression.is_empty() {
+            return compiled(EMPTY);
         }
-    }
-}
 
-fn pattern(expression: &str, of: &TopicPermission) -> Arc<ResourcePattern> {
-    match expression {
-        "" => compiled(EMPTY),
-        _ => compiled(&expanded(expression, of)),
-    }
-}
-
-/// The expression with its variables replaced. What they stand for is taken literally.
-fn expanded(expression: &str, of: &TopicPermission) -> String {
-    let mut out = expression.to_owned();
-    for (name, value) in [("{username}", &*of.user), ("{vhost}", &*of.vhost)] {
-        if out.contains(name) {
-            out = out.replace(name, &regex::escape(value));
+        // Only MQTT clients have a client id. For other clients the placeholder matches literally.
+        let client_id = self.client_id.as_deref().unwrap_or(CLIENT_ID);
+        let variables = [("{username}", &*self.record.user), ("{vhost}", &*self.record.vhost), (CLIENT_ID, client_id)];
+        let mut expanded = expression.clone();
+        for (name, value) in variables.into_iter().filter(|(name, _)| expression.contains(name)) {
+            if access == Access::Read && has_wildcard(value) {
+                return Arc::new(ResourcePattern::Nothing);
+            }
+            // Escaping makes the value literal, and keeps braces in the value from forming another variable.
+            expanded = expanded.replace(name, &regex::escape(value));
         }
+        compiled(&expanded)
     }
-    // Only MQTT clients have a client id. For other clients the placeholder matches literally.
-    out.replace("{client_id}", "\\{client_id\\}")
 }
 
 #[cfg(test)]
 mod tests {
+    use warren_proto::ids::Reference;
+
     use super::*;
 
-    fn may(expression: &str, user: &str, topic: &str) -> bool {
+    fn view(expression: &str, user: &str, vhost: &str) -> TopicPermissionView {
         let record = TopicPermission {
             user: user.into(),
-            vhost: "v".into(),
+            vhost: vhost.into(),
             write: expression.into(),
+            read: expression.into(),
             ..TopicPermission::default()
         };
-        pattern(&record.write, &record).matches(topic)
+        TopicPermissionView::new(Stored { record, create_revision: Reference(1), mod_revision: Reference(1) })
+    }
+
+    fn may(expression: &str, user: &str, topic: &str) -> bool {
+        view(expression, user, "v").allows(Access::Write, topic.as_bytes())
+    }
+
+    #[test]
+    fn a_value_with_a_wildcard_grants_no_binding_key() {
+        for (value, may_bind) in [("*", false), ("#", false), ("a.#", false), ("a*", true), ("a.b", true)] {
+            let key = format!("devices.{value}.state");
+            for permission in [
+                view(r"^devices\.{username}\.", value, "v"),
+                view(r"^devices\.{vhost}\.", "u", value),
+                view(r"^devices\.{client_id}\.", "u", "v").with_client_id(value),
+            ] {
+                assert_eq!(permission.allows(Access::Read, key.as_bytes()), may_bind, "{permission:?}");
+                assert!(permission.allows(Access::Write, key.as_bytes()), "a routing key has no wildcards");
+            }
+        }
+        assert!(view("^public", "*", "#").with_client_id("*").allows(Access::Read, b"public"));
+    }
+
+    #[test]
+    fn a_limit_on_routing_keys_is_told_from_none() {
+        for (expression, expected) in [(".*", true), ("^", true), ("", false), ("^(#|a)$", false), ("^(?!b)", false)] {
+            assert_eq!(view(expression, "u", "v").allows_all_routing_keys(), expected, "{expression}");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use warren_env::time::Instant;
+use warren_metastore::projections::{Access, has_wildcard};
 
 use super::connection::Identity;
 use super::directory::Queries;
@@ -55,6 +56,9 @@ impl LdapSession {
         if values.iter().flatten().any(|value| value.len() > MAX_VALUE_BYTES) {
             return Decision::Known(false);
         }
+        if matches!(question, Question::Topic { permission: Access::Read, .. }) && uses_wildcard(query, &variables) {
+            return Decision::Known(false);
+        }
         let key = cache::key(kind, &format!("{:?}", (&self.dn, values)));
         if self.allowed.lock().get(&key, Instant::now()).is_some() {
             return Decision::Known(true);
@@ -86,6 +90,13 @@ impl LdapSession {
                 .with("variable_map.client_id", client_id),
         }
     }
+}
+
+/// Whether a query uses a name with a wildcard. A template takes the name literally, but the binding key that matches
+/// the name would cover the topics of other names too.
+fn uses_wildcard(query: &Parsed<Query>, variables: &Variables) -> bool {
+    let names = query.needs.variables.iter().filter(|name| *name != "routing_key");
+    names.filter_map(|name| variables.get(name)).any(has_wildcard)
 }
 
 /// A permission check that the directory has to answer.
@@ -146,5 +157,20 @@ impl Check {
             self.session.allowed.lock().insert(self.key, "", Instant::now());
         }
         allowed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ldap::query;
+
+    #[test]
+    fn a_wildcard_counts_only_in_a_name_that_the_query_uses() {
+        let query = query::parse(r#"{match, "${routing_key}", "^devices.${variable_map.client_id}."}"#).unwrap();
+        for (client_id, expected) in [("*", true), ("a.#", true), ("a", false)] {
+            let variables = Variables::of_user("#").with("routing_key", "#").with("variable_map.client_id", client_id);
+            assert_eq!(uses_wildcard(&query, &variables), expected, "{client_id}");
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
-use warren_metastore::projections::Access;
+use warren_metastore::projections::{Access, has_wildcard};
 
 use super::expression::Expression;
 use crate::{Question, permission_name};
@@ -21,6 +21,8 @@ pub struct Scope {
     name: Pattern,
     /// Without it, the scope grants no key on a topic exchange, so that it cannot undo another scope's limit on keys.
     key: Option<Pattern>,
+    /// Whether `key` is for binding keys and uses `{vhost}`.
+    binds_by_vhost: bool,
 }
 
 impl Scope {
@@ -35,10 +37,16 @@ impl Scope {
         };
         let (vhost, name, key) = match path.split('/').collect::<Vec<_>>()[..] {
             [vhost, name] => (vhost, name, None),
-            [vhost, name, key] => (vhost, name, Some(pattern(key)?)),
+            [vhost, name, key] => (vhost, name, Some((key, pattern(key)?))),
             _ => return None,
         };
-        Some(Scope { permission, vhost: pattern(vhost)?, name: pattern(name)?, key })
+
+        // A value is literal in the pattern, but a `*` or `#` in it is a wildcard in the binding key that it permits.
+        let is_for_bindings = permission == Access::Read;
+        let key = key.filter(|(text, _)| !(is_for_bindings && uses_claim_with_wildcard(text, claims)));
+        let binds_by_vhost = is_for_bindings && key.as_ref().is_some_and(|(text, _)| text.contains("{vhost}"));
+        let key = key.map(|(_, pattern)| pattern);
+        Some(Scope { permission, vhost: pattern(vhost)?, name: pattern(name)?, key, binds_by_vhost })
     }
 
     pub fn allows(&self, vhost: &str, question: Question<'_>) -> bool {
@@ -48,10 +56,17 @@ impl Scope {
                 Question::Vhost => true,
                 Question::Resource(permission, resource) => covers(permission, resource.name()),
                 Question::Topic { permission, exchange, key } => {
-                    covers(permission, exchange) && self.key.as_ref().is_some_and(|keys| keys.matches(key, vhost))
+                    covers(permission, exchange)
+                        && !(self.binds_by_vhost && has_wildcard(vhost))
+                        && self.key.as_ref().is_some_and(|keys| keys.matches(key, vhost))
                 }
             }
     }
+}
+
+fn uses_claim_with_wildcard(text: &str, claims: &Value) -> bool {
+    let mut claims = claims.as_object().into_iter().flatten();
+    claims.any(|(name, value)| value.as_str().is_some_and(has_wildcard) && text.contains(&format!("{{{name}}}")))
 }
 
 enum Pattern {
@@ -112,6 +127,28 @@ mod tests {
             let scope = Scope::parse(text, &Value::Null, Syntax::Wildcard).unwrap();
             assert!(scope.allows("/", Question::Resource(Access::Write, Resource::Exchange("events"))));
             assert_eq!(scope.allows("/", topic), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_claim_or_vhost_with_a_wildcard_grants_no_binding_key() {
+        for (value, may_bind) in [("*", false), ("#", false), ("a.*", false), ("a*", true)] {
+            let claims = serde_json::json!({"sub": value, "unused": "#"});
+            let key = &format!("users.{value}");
+            for (syntax, path, vhost) in [
+                (Syntax::Wildcard, "*/*/users.{sub}", "/"),
+                (Syntax::Wildcard, "*/*/users.{vhost}", value),
+                (Syntax::Regex, r".*/.*/users\.{sub}", "/"),
+                (Syntax::Regex, r".*/.*/users\.{vhost}", value),
+            ] {
+                for (permission, expected) in [(Access::Read, may_bind), (Access::Write, true)] {
+                    let text = format!("{}:{path}", permission_name(permission));
+                    let scope = Scope::parse(&text, &claims, syntax).unwrap();
+                    let topic = Question::Topic { permission, exchange: "events", key };
+                    assert_eq!(scope.allows(vhost, topic), expected, "{text} {value}");
+                    assert!(scope.allows(vhost, Question::Resource(permission, Resource::Queue("q"))));
+                }
+            }
         }
     }
 
