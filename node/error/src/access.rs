@@ -44,6 +44,26 @@ pub enum Refusal {
     Topic { permission: &'static str, topic: String, exchange: String, vhost: String, user: String },
     #[error("{refusal} by backend rabbit_auth_backend_http: {reason}")]
     WithReason { refusal: Box<Refusal>, reason: String },
+    #[error(
+        "read access to queue '{queue}' in vhost '{vhost}' refused for user '{user}': it is only for its subscriber \
+         and for users with the tag administrator"
+    )]
+    SubscriberQueue { queue: String, vhost: String, user: String },
+    #[error(
+        "write access to all topics in exchange '{exchange}' in vhost '{vhost}' refused for user '{user}': forwarded \
+         messages can have any key. Grant the topics '.*', or set a dead-letter routing key"
+    )]
+    AllTopics { exchange: String, vhost: String, user: String },
+    #[error(
+        "{permission} access to every {kind} that '{pattern}' can match in vhost '{vhost}' refused for user '{user}', \
+         who needs it for all names with the literal text after the pattern's '^'"
+    )]
+    AllNames { permission: &'static str, kind: &'static str, pattern: String, vhost: String, user: String },
+    #[error(
+        "read access to the traces of vhost '{vhost}' refused for user '{user}', who may read only some topics: set a \
+         topic permission on amq.rabbitmq.trace to allow it"
+    )]
+    Traces { vhost: String, user: String },
     #[error("operation not permitted on the default exchange")]
     DefaultExchange,
     #[error("a direct reply-to name cannot be bound")]

@@ -3,9 +3,11 @@
 //! A check waits only if the HTTP or LDAP backend decides on the user's rights, and has not cached the answer.
 
 mod account;
+mod forwarding;
 mod inquiries;
 mod lag;
 mod login;
+mod names;
 mod passwords;
 mod principal;
 mod rechecks;
@@ -28,8 +30,11 @@ use warren_metastore::records::{ExchangeKind, User};
 
 use crate::config::NodeConfig;
 pub use account::{AccountRevoked, UserAccount};
+pub(crate) use forwarding::asks_for_federation;
+pub use forwarding::is_subscriber_name;
 pub(crate) use inquiries::Inquiries;
 pub use lag::BackendLag;
+pub use names::Names;
 pub use principal::Principal;
 pub use rechecks::Standing;
 pub use subscriber_queues::{SUBSCRIPTION_ARGUMENT, is_private_queue, is_stomp_subscription};

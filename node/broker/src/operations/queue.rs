@@ -238,13 +238,14 @@ impl Topology {
         }
     }
 
-    /// Dead-lettering moves messages, so it needs the permissions to read the queue and to write to the exchange.
+    /// Dead-lettering moves messages, so it needs the permissions to read the queue and to publish to its target.
     async fn check_dead_letter(&self, cx: &Context, spec: &QueueSpec) -> Result<(), BrokerError> {
-        let Some(exchange) = spec.arguments.get("x-dead-letter-exchange").and_then(FieldValue::as_str) else {
+        if spec.arguments.get("x-dead-letter-exchange").and_then(FieldValue::as_str).is_none() {
             return Ok(());
-        };
+        }
         self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(&spec.name)).await?;
-        self.access.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(exchange)).await
+        self.access.check_not_for_mqtt(&cx.user, &cx.vhost, &spec.name)?;
+        self.access.check_dead_letter_target(&cx.user, &cx.vhost, &spec.arguments).await
     }
 
     /// What publishing and consuming need to know of a queue.
@@ -255,12 +256,27 @@ impl Topology {
     /// Finds a queue for `basic.consume`, `basic.get` and the like; checks existence, permission and exclusivity.
     #[warren_env::boxed]
     pub async fn queue_to_read(&self, cx: &Context, name: &str) -> Result<Arc<QueueTarget>, BrokerError> {
+        let queue = self.permitted_queue(cx, name).await?;
+        self.check_holder(&cx.user, Permission::Read, &queue).await?;
+        self.target(cx, name)
+    }
+
+    /// [`queue_to_read`](Self::queue_to_read) for a subscriber's own queue, which may be private. The broker must have
+    /// chosen the name, and not the client.
+    #[warren_env::boxed]
+    pub async fn own_queue_to_read(&self, cx: &Context, name: &str) -> Result<Arc<QueueTarget>, BrokerError> {
+        let queue = self.permitted_queue(cx, name).await?;
+        self.access.check_subscriptions(&cx.user, &queue).await?;
+        self.target(cx, name)
+    }
+
+    /// Finds a queue whose name the user may read, and that no other connection has locked.
+    async fn permitted_queue(&self, cx: &Context, name: &str) -> Result<Arc<Stored<Queue>>, BrokerError> {
         self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Queue(name)).await?;
         let queue = self.metadata.find(|| self.metadata.queue(&cx.vhost, name)).await;
         let queue = queue.ok_or_else(|| no_queue(&cx.vhost, name))?;
         self.check_exclusive(cx, &queue)?;
-        self.check_holder(&cx.user, Permission::Read, &queue).await?;
-        self.target(cx, name)
+        Ok(queue)
     }
 
     /// Drops the ready messages of a queue. Returns how many there were.
