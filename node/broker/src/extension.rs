@@ -23,7 +23,7 @@ pub struct Author<'a> {
 
 /// A shovel in the state `terminated`, or a federation link in the state `error`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailedShovel {
+pub struct FailedShovelOrLink {
     /// Its virtual host. A static shovel has none.
     pub vhost: Option<String>,
     /// The name of its parameter, or its name in the configuration. A link has that of its exchange or queue.
@@ -44,7 +44,7 @@ pub trait Extension: Any + Send + Sync {
     fn worker_states(&self) -> Vec<(&'static str, &'static str)>;
 
     /// The shovels and links on this node that have been failing for at least `duration`.
-    fn failed_shovels(&self, duration: Duration) -> Vec<FailedShovel>;
+    fn failed_shovels(&self, duration: Duration) -> Vec<FailedShovelOrLink>;
 
     /// Describes the static shovels, and those shovels and upstreams of these virtual hosts that connect to a broker by
     /// its address. They are what a standby's drill keeps off.

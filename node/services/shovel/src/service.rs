@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
-use warren_broker::extension::{Author, Extension, FailedShovel, SHOVEL, UPSTREAM};
+use warren_broker::extension::{Author, Extension, FailedShovelOrLink, SHOVEL, UPSTREAM};
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
 use warren_client::{Tls, Uri};
@@ -356,7 +356,7 @@ impl Extension for Service {
         self.workers.lock().values().map(|worker| (kind(&worker.job), worker.report.get().label())).collect()
     }
 
-    fn failed_shovels(&self, duration: Duration) -> Vec<FailedShovel> {
+    fn failed_shovels(&self, duration: Duration) -> Vec<FailedShovelOrLink> {
         let workers = self.workers.lock();
         // A cutover watches its own links, and ends by making their upstream go away.
         let lasting = workers.values().filter(|worker| worker.job.removed.is_none() && !worker.job.is_of_cutover());

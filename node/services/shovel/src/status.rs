@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use warren_broker::extension::FailedShovel;
+use warren_broker::extension::FailedShovelOrLink;
 use warren_broker::metadata::now_ms;
 use warren_client::Tally;
 use warren_env::time::Instant;
@@ -191,11 +191,11 @@ impl Report {
         self.0.lock().state
     }
 
-    /// Describes the failure of a shovel, if that has lasted for at least `duration`.
-    pub fn failure(&self, duration: Duration) -> Option<FailedShovel> {
+    /// Describes the failure of a shovel or link, if that has lasted for at least `duration`.
+    pub fn failure(&self, duration: Duration) -> Option<FailedShovelOrLink> {
         let status = self.0.lock();
         let since = status.failed_since?;
-        (since.elapsed() >= duration).then(|| FailedShovel {
+        (since.elapsed() >= duration).then(|| FailedShovelOrLink {
             vhost: status.vhost().map(str::to_owned),
             name: status.name().to_owned(),
             upstream: (!status.kind().is_shovel()).then(|| status.key.upstream.clone()),

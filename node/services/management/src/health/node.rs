@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use warren_broker::Broker;
 use warren_broker::absent_sessions::{AbandonedSubscriptions, Abandonment};
-use warren_broker::extension::FailedShovel;
+use warren_broker::extension::FailedShovelOrLink;
 use warren_broker::outbox::Stalled;
 use warren_broker::symptoms::quoted;
 use warren_proto::ids::{GroupId, NodeId};
@@ -17,6 +17,7 @@ use super::MAX_NAMED;
 use super::commits::CommitSigns;
 use super::outlook::Outlook;
 use super::roster::Shortfall;
+use super::scrapes::RefusedScrapes;
 use crate::cluster::NodeFacts;
 use crate::{Process, peers};
 
@@ -54,8 +55,10 @@ pub(crate) struct Signs {
     pub many_names: BTreeSet<u64>,
     /// The group ids of the streams that have little or no room for new names. They are not in `many_names`.
     pub names_nearly_full: BTreeSet<u64>,
-    /// The first of the shovels that keep failing on it.
-    pub failed_shovels: Vec<FailedShovel>,
+    /// The first of the shovels and federation links that keep failing on it.
+    pub failed_shovels: Vec<FailedShovelOrLink>,
+    /// The addresses from which scrapes of metrics were recently refused.
+    pub refused_scrapers: Vec<String>,
     /// The configured nodes that the cluster lacks.
     pub shortfall: Shortfall,
     /// Problems that will appear later, such as expiring certificates.
@@ -100,6 +103,7 @@ impl Signs {
             many_names: streams.with_crowding(Crowding::Many).iter().map(|group| group.0).collect(),
             names_nearly_full: streams.with_crowding(Crowding::NearlyFull).iter().map(|group| group.0).collect(),
             failed_shovels: failed_shovels(broker),
+            refused_scrapers: broker.service::<RefusedScrapes>().hosts(),
             shortfall: Shortfall::read(process, broker),
             outlook: Outlook::read(process, broker),
             abandonment: broker.service::<AbandonedSubscriptions>().warning(),
@@ -111,7 +115,7 @@ impl Signs {
     }
 }
 
-fn failed_shovels(broker: &Broker) -> Vec<FailedShovel> {
+fn failed_shovels(broker: &Broker) -> Vec<FailedShovelOrLink> {
     let service = broker.parameters().extension();
     let mut failed = service.map(|service| service.failed_shovels(SHOVEL_FAILURE)).unwrap_or_default();
     failed.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));

@@ -280,7 +280,8 @@ fn a_stalled_outbox_is_reported_with_its_obstacle_and_only_to_its_virtual_host()
 fn a_failed_link_is_reported_with_its_upstream() {
     let mut nodes = nodes(3, &[]);
     let [vhost, name, upstream, reason] = ["shop", "prices", "hub", "the queue has another consumer"].map(String::from);
-    let failed = warren_broker::extension::FailedShovel { vhost: Some(vhost), name, upstream: Some(upstream), reason };
+    let failed =
+        warren_broker::extension::FailedShovelOrLink { vhost: Some(vhost), name, upstream: Some(upstream), reason };
     nodes[0].facts.as_mut().unwrap().signs.failed_shovels.push(failed);
 
     let [finding] = &Health::new(nodes, Vec::new(), Vec::new()).findings()[..] else { panic!("not one finding") };
@@ -292,7 +293,7 @@ fn a_failed_link_is_reported_with_its_upstream() {
 fn a_failed_shovel_is_reported_with_its_cause_and_only_to_its_virtual_host() {
     let mut nodes = nodes(3, &[]);
     let reason = "the destination has no route for it".to_owned();
-    let failed = warren_broker::extension::FailedShovel {
+    let failed = warren_broker::extension::FailedShovelOrLink {
         vhost: Some("shop".into()),
         name: "copy".into(),
         upstream: None,

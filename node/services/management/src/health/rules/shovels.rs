@@ -1,6 +1,6 @@
 //! The finding about shovels and federation links that cannot forward, or that would lose their backlog with their connection.
 
-use warren_broker::extension::FailedShovel;
+use warren_broker::extension::FailedShovelOrLink;
 
 use super::Rules;
 use crate::health::{Node, Problem};
@@ -10,7 +10,7 @@ impl Rules<'_> {
     pub(super) fn shovels(&mut self) {
         let health = self.health;
         let failed = health.running().filter_map(Node::signs).flat_map(|signs| &signs.failed_shovels);
-        for FailedShovel { vhost, name, upstream, reason } in failed {
+        for FailedShovelOrLink { vhost, name, upstream, reason } in failed {
             let subject = match (vhost, upstream) {
                 (None, _) => format!("Static shovel '{name}'"),
                 (Some(vhost), None) => format!("Shovel '{name}' in vhost '{vhost}'"),
