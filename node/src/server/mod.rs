@@ -2,6 +2,7 @@
 
 pub mod app;
 mod boot;
+mod changed_defaults;
 pub mod check;
 pub mod detach;
 pub mod exposure;
@@ -13,6 +14,7 @@ pub mod readiness;
 mod running_node;
 mod serving;
 mod stop;
+mod subscriber_readers;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
