@@ -49,6 +49,7 @@ impl Topology {
         warren_metastore::field_json::check_depth(&spec.arguments)?;
         fits(self.rules(), &source, &spec)?;
         let binding = binding(&cx.vhost, &spec);
+        self.check_forwarding(cx, &binding).await?;
         self.check_room_for(&binding)?;
 
         match cx.on_behalf(self.metadata.write(self.rules().put_binding(&binding))).await {
@@ -64,6 +65,15 @@ impl Topology {
             }),
             Err(error) => Err(write_failed(error, "binding", &spec.destination)),
         }
+    }
+
+    /// Fails if the binding is new, and would take or send messages of topics that the user may not use.
+    async fn check_forwarding(&self, cx: &Context, binding: &Binding) -> Result<(), BrokerError> {
+        let mut checked = self.access.check_traces(&cx.user, &cx.vhost, &binding.source);
+        if checked.is_ok() && binding.destination_kind == DestinationKind::Exchange {
+            checked = self.access.check_target(&cx.user, &cx.vhost, &binding.destination, None).await;
+        }
+        checked.or_else(|error| if binding.exists(&self.metadata.tree()) == Ok(true) { Ok(()) } else { Err(error) })
     }
 
     /// Fails if the binding is new and the node has no memory for it.

@@ -106,8 +106,7 @@ impl Topology {
             return Err(Refusal::ReservedPrefix { kind: "exchange", name: name.to_string() }.into());
         }
         if let Some(alternate) = alternate {
-            self.access.check(&cx.user, &cx.vhost, Permission::Read, Resource::Exchange(&name)).await?;
-            self.access.check(&cx.user, &cx.vhost, Permission::Write, Resource::Exchange(alternate)).await?;
+            self.access.check_alternate(&cx.user, &wanted, alternate).await?;
         }
         self.sessions.budget().check_room("an exchange")?;
 

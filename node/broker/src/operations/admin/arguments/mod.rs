@@ -17,10 +17,10 @@ use warren_metastore::field_json::encoded;
 use warren_metastore::machine::Write;
 use warren_metastore::projections::{Policies, QueueTarget};
 use warren_metastore::records::Queue;
-use warren_proto::table::{FieldTable, FieldValue};
+use warren_proto::table::FieldTable;
 
 use super::AdminError;
-use crate::access::{Permission, Resource};
+use crate::access::Permission;
 use crate::changes::is_outdated;
 use crate::operations::Actor;
 use crate::operations::arguments::{self, Named};
@@ -157,12 +157,8 @@ impl Broker {
         // Another routing key sends the dead letters to other queues, just as another exchange does.
         if let Actor::User(user) = actor
             && plan.change_of("x-dead-letter-exchange").or(plan.change_of("x-dead-letter-routing-key")).is_some()
-            && let Some(exchange) = wanted.get("x-dead-letter-exchange").and_then(FieldValue::as_str)
         {
-            self.topology
-                .access
-                .check(user, &plan.queue.vhost, Permission::Write, Resource::Exchange(exchange))
-                .await?;
+            self.topology.access.check_dead_letter_target(user, &plan.queue.vhost, &wanted).await?;
         }
         Ok(())
     }
