@@ -3,8 +3,12 @@
 use std::any::Any;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use warren_metastore::records::{Parameter, Policy};
+
+use crate::access::Principal;
 
 /// The parameter component of dynamic shovels.
 pub const SHOVEL: &str = "shovel";
@@ -12,14 +16,6 @@ pub const SHOVEL: &str = "shovel";
 pub const UPSTREAM: &str = "federation-upstream";
 /// The parameter component of upstream sets, and the policy key that names one.
 pub const UPSTREAM_SET: &str = "federation-upstream-set";
-
-/// What the author of a parameter may do.
-pub struct Author<'a> {
-    /// Whether they are an operator or administrator.
-    pub is_administrator: bool,
-    /// Whether they may set policies in a virtual host.
-    pub may_manage: &'a dyn Fn(&str) -> bool,
-}
 
 /// A shovel in the state `terminated`, or a federation link in the state `error`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +34,13 @@ pub struct FailedShovelOrLink {
 /// The service that acts on these parameters.
 pub trait Extension: Any + Send + Sync {
     /// What is wrong with a parameter's value, a line each.
-    fn validate(&self, author: &Author<'_>, vhost: &str, component: &str, value: &Value) -> Vec<String>;
+    fn validate(&self, vhost: &str, component: &str, value: &Value) -> Vec<String>;
+
+    /// Why a policymaker may not set this parameter, whose URIs are in plain text. `None` if it may.
+    fn parameter_refusal<'a>(&'a self, author: &'a Principal, draft: &'a Parameter) -> BoxFuture<'a, Option<String>>;
+
+    /// Why a policymaker may not use the upstreams that this policy selects. `None` if it may.
+    fn policy_refusal<'a>(&'a self, author: &'a Principal, draft: &'a Policy) -> BoxFuture<'a, Option<String>>;
 
     /// The type and state of each shovel and link on this node.
     fn worker_states(&self) -> Vec<(&'static str, &'static str)>;

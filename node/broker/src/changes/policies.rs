@@ -6,10 +6,12 @@ use warren_cluster::metadata::WriteError;
 use warren_env::blocking::in_place;
 use warren_env::time::Instant;
 use warren_metastore::projections::{Policies, QueueTarget, VhostView, View};
+use warren_metastore::records::Policy;
 use warren_policy::{Backlog, Kind};
 
 use super::{Change, Mode, Plan, Tense, addresses_of, is_outdated, links};
 use crate::Broker;
+use crate::access::asks_for_federation;
 use crate::operations::Actor;
 use crate::operations::policy::{PolicySpec, SetError};
 
@@ -63,6 +65,10 @@ impl Broker {
         while let Some(guard) = turn.next_plan().await? {
             let view = self.metadata.projections().load();
             let plan = self.plan_policy(&view, kind, &edit, mode).await?;
+            // The plan has shown that matching the pattern does not take too long.
+            if let PolicyEdit::Set(spec) = &edit {
+                self.check_author(actor, kind, spec).await?;
+            }
             plan.check(mode)?;
             if mode == Mode::DryRun {
                 return Ok(plan);
@@ -82,6 +88,24 @@ impl Broker {
             return Ok(plan);
         }
         Err(SetError::Contended(edit.vhost().to_owned()))
+    }
+
+    /// Refuses a policy by which a policymaker would forward messages that it may not read or publish itself. Writing a
+    /// stored policy again gives its author nothing new.
+    async fn check_author(&self, actor: &Actor, kind: Kind, spec: &PolicySpec) -> Result<(), SetError> {
+        let Some(author) = actor.confined_policymaker()? else { return Ok(()) };
+        let (draft, _) = self.parameters().draft_policy(kind, spec.clone())?;
+        let stored = Policy::get(&self.metadata.tree(), &draft.vhost, &draft.name).ok().flatten();
+        if stored.is_some_and(|stored| stored.record == draft) {
+            return Ok(());
+        }
+
+        let mut refusal = self.access().check_policy(author, &draft).await.err().map(|error| error.to_string());
+        if refusal.is_none() && asks_for_federation(&draft) {
+            refusal = self.parameters().running_extension()?.policy_refusal(author, &draft).await;
+        }
+        let Some(refusal) = refusal else { return Ok(()) };
+        Err(SetError::Invalid(vec![format!("the author of a policy must be allowed to move its messages: {refusal}")]))
     }
 
     async fn plan_policy(&self, view: &View, kind: Kind, edit: &PolicyEdit, mode: Mode) -> Result<Plan, SetError> {

@@ -82,7 +82,7 @@ impl Actor {
 
     /// Returns the user if the actor may set policies only in that user's virtual hosts, and `None` if the actor may
     /// set them anywhere. Fails if the actor may not set policies at all.
-    fn confined_policymaker(&self) -> Result<Option<&Principal>, Denied> {
+    pub(crate) fn confined_policymaker(&self) -> Result<Option<&Principal>, Denied> {
         match self {
             Actor::Operator | Actor::Internal => Ok(None),
             Actor::User(user) if user.has_tag(ADMINISTRATOR) => Ok(None),

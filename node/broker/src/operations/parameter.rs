@@ -1,7 +1,5 @@
 //! Setting the parameters of shovels and federation.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use serde_json::Value;
@@ -9,7 +7,7 @@ use warren_metastore::records::Parameter;
 
 use super::Actor;
 use super::policy::{SetError, name_fault, value_fault};
-use crate::extension::{Author, Extension};
+use crate::extension::Extension;
 use crate::operations::policy::Parameters;
 
 impl Parameters {
@@ -23,36 +21,20 @@ impl Parameters {
         self.extension.get()?.upgrade()
     }
 
-    /// What is wrong with a parameter's value if an operator sets it; `None` while the node boots.
-    pub(crate) fn parameter_problems(&self, vhost: &str, component: &str, value: &Value) -> Option<Vec<String>> {
-        let author = Author { is_administrator: true, may_manage: &|_| true };
-        Some(self.extension()?.validate(&author, vhost, component, value))
+    /// [`extension`](Self::extension) for a write, which fails while the node boots.
+    pub(crate) fn running_extension(&self) -> Result<Arc<dyn Extension>, SetError> {
+        self.extension().ok_or_else(|| SetError::Invalid(vec!["the node has not finished booting".to_owned()]))
     }
 
-    /// The problems with a parameter's value if `actor` sets it. Returns `None` while the node boots.
-    async fn problems_for(&self, actor: &Actor, vhost: &str, component: &str, value: &Value) -> Option<Vec<String>> {
-        let extension = self.extension()?;
-        let is_administrator = actor.require_administrator().is_ok();
+    /// What is wrong with a parameter's value; `None` while the node boots.
+    pub(crate) fn parameter_problems(&self, vhost: &str, component: &str, value: &Value) -> Option<Vec<String>> {
+        Some(self.extension()?.validate(vhost, component, value))
+    }
 
-        // The validation cannot wait for a backend, so a first run only finds the virtual hosts that the value names.
-        let named = {
-            let named = RefCell::new(BTreeSet::new());
-            let may_manage = |vhost: &str| {
-                named.borrow_mut().insert(vhost.to_owned());
-                true
-            };
-            extension.validate(&Author { is_administrator, may_manage: &may_manage }, vhost, component, value);
-            named.into_inner()
-        };
-        let mut managed = BTreeSet::new();
-        for vhost in named {
-            if actor.require_policymaker(&self.metadata, &vhost).await.is_ok() {
-                managed.insert(vhost);
-            }
-        }
-
-        let author = Author { is_administrator, may_manage: &|vhost| managed.contains(vhost) };
-        Some(extension.validate(&author, vhost, component, value))
+    /// Whether a parameter with this value in plain text is stored already.
+    fn is_stored(&self, Parameter { vhost, component, name, value, .. }: &Parameter) -> bool {
+        let stored = Parameter::get(&self.metadata.tree(), vhost, component, name).ok().flatten();
+        stored.is_some_and(|stored| self.uri_cipher.decrypt(stored.record.value) == *value)
     }
 
     pub(super) async fn set_extension_parameter(
@@ -63,22 +45,31 @@ impl Parameters {
         name: &str,
         value: Value,
     ) -> Result<(), SetError> {
-        let mut problems = self
-            .problems_for(actor, vhost, component, &value)
-            .await
-            .unwrap_or_else(|| vec!["the node has not finished booting".to_owned()]);
-        problems.extend(name_fault(name).into_iter().chain(value_fault("value", &value)));
+        let extension = self.running_extension()?;
+        let mut parameter = Parameter {
+            vhost: vhost.into(),
+            component: component.into(),
+            name: name.into(),
+            value,
+            ..Parameter::default()
+        };
+
+        // Check the author first, because the validation reads the files that a URI names. Writing a stored value again
+        // gives its author nothing new.
+        if let Some(author) = actor.confined_policymaker()?
+            && !self.is_stored(&parameter)
+            && let Some(refusal) = extension.parameter_refusal(author, &parameter).await
+        {
+            return Err(SetError::Invalid(vec![refusal]));
+        }
+
+        let mut problems = extension.validate(vhost, component, &parameter.value);
+        problems.extend(name_fault(name).into_iter().chain(value_fault("value", &parameter.value)));
         if !problems.is_empty() {
             return Err(SetError::Invalid(problems));
         }
 
-        let parameter = Parameter {
-            vhost: vhost.into(),
-            component: component.into(),
-            name: name.into(),
-            value: self.value_to_store(vhost, component, name, value)?,
-            ..Parameter::default()
-        };
+        parameter.value = self.value_to_store(vhost, component, name, parameter.value.take())?;
         self.metadata.write(parameter.set()).await.map_err(|error| SetError::of_write(error, vhost))?;
         tracing::info!(%actor, component, name, vhost, "parameter set");
         Ok(())

@@ -8,6 +8,7 @@
 //! Start at [`Service::start`]. A *shovel* moves the messages of one source to one destination. A *federation link*
 //! brings messages from an upstream broker's exchange or queue to its counterpart here.
 
+mod author;
 mod claimant;
 pub mod control;
 mod credentials;

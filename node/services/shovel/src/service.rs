@@ -5,19 +5,22 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
-use warren_broker::extension::{Author, Extension, FailedShovelOrLink, SHOVEL, UPSTREAM};
+use warren_broker::access::Principal;
+use warren_broker::extension::{Extension, FailedShovelOrLink, SHOVEL, UPSTREAM};
 use warren_broker::plugins::Plugin;
 use warren_broker::{Broker, Tasks};
 use warren_client::{Tls, Uri};
 use warren_management::{Code, Error};
-use warren_metastore::records::{Parameter, Standby, StandbyDrill};
+use warren_metastore::records::{Parameter, Policy, Standby, StandbyDrill};
 use warren_proto::ids::Reference;
 
 use crate::Settings;
+use crate::author::Author;
 use crate::claimant::{Claimant, Grant};
 use crate::end::Protocol;
 use crate::federation::moving::signals::{Signals, announce_polls};
@@ -334,19 +337,15 @@ impl Service {
             task: tokio::spawn(worker.run(Arc::clone(job), stopped)),
         }
     }
+
+    fn author<'a>(&'a self, user: &'a Principal, vhost: &'a str) -> Author<'a> {
+        Author { broker: &self.broker, settings: &self.settings, user, vhost }
+    }
 }
 
-fn check_uri(author: &Author<'_>, protocol: Protocol, uri: &Uri) -> Option<String> {
-    let problem = if protocol.is_local(uri) {
-        (!(author.may_manage)(&uri.vhost)).then(|| match uri.ambiguous {
-            true => "access to its vhost refused".to_owned(),
-            false => format!("access to vhost '{}' refused", uri.vhost),
-        })?
-    } else if uri.tls_options.iter().any(|(key, _)| key.ends_with("file")) && !author.is_administrator {
-        "only administrators may name files of the node".to_owned()
-    } else {
-        uri.secure.then(|| Tls::load(uri))?.err()?.to_string()
-    };
+/// What is wrong with the TLS options of a URI.
+fn check_uri(protocol: Protocol, uri: &Uri) -> Option<String> {
+    let problem = (uri.secure && !protocol.is_local(uri)).then(|| Tls::load(uri))?.err()?;
     Some(format!("{uri}: {problem}"))
 }
 
@@ -375,12 +374,22 @@ impl Extension for Service {
         remote.map(|job| describe(&job.key)).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    fn validate(&self, author: &Author<'_>, vhost: &str, component: &str, value: &Value) -> Vec<String> {
-        if component != SHOVEL && crate::federation::asks_to_move(value) && !author.is_administrator {
-            return vec!["only an administrator may set the key move or all-queues".to_owned()];
-        }
-        let check =
-            |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(author, protocol, uri)).collect::<Vec<_>>();
+    fn parameter_refusal<'a>(&'a self, author: &'a Principal, draft: &'a Parameter) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            let author = self.author(author, &draft.vhost);
+            Some(author.check_parameter(draft).await.err()?.to_string())
+        })
+    }
+
+    fn policy_refusal<'a>(&'a self, author: &'a Principal, draft: &'a Policy) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            let author = self.author(author, &draft.vhost);
+            Some(author.check_policy(draft).await.err()?.to_string())
+        })
+    }
+
+    fn validate(&self, vhost: &str, component: &str, value: &Value) -> Vec<String> {
+        let check = |protocol, uris: &[Uri]| uris.iter().filter_map(|uri| check_uri(protocol, uri)).collect::<Vec<_>>();
         let check_upstream = |upstream: Upstream| check(Protocol::Amqp091, &upstream.uris);
 
         let checked = match component {

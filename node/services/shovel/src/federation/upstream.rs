@@ -165,6 +165,12 @@ impl<'a> Upstreams<'a> {
             .map(|(name, value)| (*name, (*value).clone()))
     }
 
+    /// The name of the upstream that an element of a set refers to, and its definition with the element's overrides.
+    pub fn resolve(&self, element: &Value) -> Option<(&'a str, Value)> {
+        let (name, definition) = self.upstreams.get_key_value(element["upstream"].as_str()?)?;
+        Some((*name, overridden(definition, element)))
+    }
+
     /// The names and definitions of the upstreams that a policy selects.
     pub fn select(&self, policy: &Map<String, Value>) -> Vec<(&'a str, Value)> {
         let text = |key| policy.get(key).and_then(Value::as_str);
@@ -173,11 +179,8 @@ impl<'a> Upstreams<'a> {
             (Some(wanted), ..) => all.filter(|(name, _)| *name == wanted).collect(),
             (_, Some("all"), _) => all.collect(),
             (_, Some(set), _) => {
-                let resolve = |element: &Value| {
-                    let (name, definition) = self.upstreams.get_key_value(element["upstream"].as_str()?)?;
-                    Some((*name, overridden(definition, element)))
-                };
-                self.sets.get(set).and_then(|set| set.as_array()).into_iter().flatten().filter_map(resolve).collect()
+                let elements = self.sets.get(set).and_then(|set| set.as_array()).into_iter().flatten();
+                elements.filter_map(|element| self.resolve(element)).collect()
             }
             (.., Some(pattern)) => {
                 let pattern = ResourcePattern::new(pattern);
