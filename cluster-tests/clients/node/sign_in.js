@@ -17,6 +17,7 @@ run(
     const balancer = await startBalancer(scenario.ports);
     const homes = {
       balanced: `${balancer.url}mq/`,
+      direct: `http://127.0.0.1:${scenario.ports[0]}/mq/`,
       mixed: `http://127.0.0.1:${mixed}/`,
       brief: `http://127.0.0.1:${brief}/`,
     };

@@ -45,11 +45,12 @@ module.exports = {
     await visitor.isLoggedInAs('bob');
   },
 
-  async 'the page has no password form by default, and the API takes passwords'(visitor, _, { balanced }) {
+  async 'the page has no password form by default, and the API takes passwords'(visitor, _, { balanced, direct }) {
     await visitor.page.goto(`${balanced}login?strict_auth_mechanism=basic`);
     assert.deepEqual(await visitor.choices(), ['Log in with single sign-on']);
     const headers = { authorization: `Basic ${btoa('guest:guest')}` };
-    assert.equal((await fetch(`${balanced}api/whoami`, { headers })).status, 200);
+    assert.equal((await fetch(`${direct}api/whoami`, { headers })).status, 200);
+    assert.equal((await fetch(`${balanced}api/whoami`, { headers })).status, 401, 'guest is remote behind a balancer');
   },
 
   async 'a public client signs in to another resource server'(visitor, provider, { mixed }) {

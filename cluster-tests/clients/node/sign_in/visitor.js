@@ -4,7 +4,7 @@
 const { Ui } = require('../web_ui/driver');
 
 /** @typedef {import('./provider').IdentityProvider} IdentityProvider */
-/** @typedef {Record<'balanced' | 'mixed' | 'brief', string>} Homes */
+/** @typedef {Record<'balanced' | 'direct' | 'mixed' | 'brief', string>} Homes */
 /** @typedef {Record<string, (visitor: Visitor, provider: IdentityProvider, homes: Homes) => Promise<void>>} Cases */
 
 class Visitor extends Ui {

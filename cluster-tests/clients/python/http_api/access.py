@@ -130,6 +130,11 @@ def test_a_request_through_a_proxy_is_not_from_loopback(case: Case) -> None:
     case.user("u", "management").expect(200, "GET whoami", Forwarded="for=192.0.2.1")
 
 
+def test_a_request_for_a_foreign_host_is_not_from_loopback(case: Case) -> None:
+    assert "loopback_users.guest" in case.expect(401, "GET whoami", Host="rebound.test:15672")["reason"]
+    case.expect(200, "GET whoami", Host="localhost:15672")
+
+
 def test_only_the_command_line_changes_a_protected_user(case: Case) -> None:
     user, name = case.user("p", "management,protected"), f"{case.vhost}-p"
     case.user("other", "")

@@ -103,9 +103,9 @@ class Case(amqp10.case.Case):
     def session(self, client_id: str, node: int = 1, expiry: int = 600, **fields: Any) -> Raw:
         return self.raw(client_id, node, clean=False, SessionExpiryInterval=expiry, **fields)
 
-    def upgrade(self, path: str = "/ws", headers: str = "Sec-WebSocket-Protocol: x, mqtt\r\n") -> tuple[int, Raw]:
+    def upgrade(self, path: str = "/ws", headers: str = "Sec-WebSocket-Protocol: x, mqtt\r\n", host: str = "localhost") -> tuple[int, Raw]:
         raw = self.socket(kind="web")
-        raw.send((f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n{headers}"
+        raw.send((f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n{headers}"
                   "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n").encode())
         status = int(raw.input.readline().split()[1])
         while raw.input.readline().strip():

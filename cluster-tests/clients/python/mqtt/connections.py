@@ -109,8 +109,13 @@ def test_a_bridge_may_report_its_state(case: Case) -> None:
 
 
 def test_a_page_of_another_site_is_no_loopback_user(case: Case) -> None:
-    for origin, code in [("http://localhost:3000", 0), ("http://shop.localhost", 0), ("https://elsewhere.test", 5)]:
-        _, page = case.upgrade(headers=f"Sec-WebSocket-Protocol: mqtt\r\nOrigin: {origin}\r\n")
+    for origin, host, code in [
+        ("http://localhost:3000", "localhost", 0),
+        ("http://shop.localhost", "localhost", 0),
+        ("https://elsewhere.test", "localhost", 5),
+        ("http://localhost:3000", "elsewhere.test", 5),
+    ]:
+        _, page = case.upgrade(headers=f"Sec-WebSocket-Protocol: mqtt\r\nOrigin: {origin}\r\n", host=host)
         page.version = 4
         connect = page.connect_packet("", f"{case.vhost}:guest")
         page.send(bytes([0x82, 0x80 | len(connect), 0, 0, 0, 0]) + connect)

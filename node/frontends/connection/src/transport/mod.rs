@@ -156,8 +156,10 @@ impl Transport {
     /// Where the client connects from, and how. Parses or copies its certificate at each call.
     pub fn peer(&self) -> Peer {
         let mut peer = self.carrier.peer();
-        peer.loopback &=
-            self.websocket.as_ref().is_none_or(|websocket| websocket.foreign_page.is_none() && !websocket.is_proxied);
+        peer.loopback &= self
+            .websocket
+            .as_ref()
+            .is_none_or(|websocket| websocket.foreign_page.is_none() && !websocket.is_remote_request);
         peer
     }
 

@@ -51,8 +51,8 @@ pub struct WebSocket {
     pub accepts_text: bool,
     /// Set if the client has none of the rights of this machine, wherever its socket is.
     pub foreign_page: Option<Box<ForeignPage>>,
-    /// Whether the upgrade request came through a reverse proxy, which makes the client remote too.
-    pub is_proxied: bool,
+    /// Whether the upgrade request came through a reverse proxy or named a foreign host, which makes the client remote too.
+    pub is_remote_request: bool,
     /// That header of the upgrade request.
     pub authorization: Option<Box<str>>,
     max_frame_size: usize,

@@ -1,7 +1,6 @@
 //! The HTTP request that opens a WebSocket.
 
 use std::io;
-use std::net::IpAddr;
 
 use bytes::{Buf, BufMut};
 use tungstenite::handshake::machine::TryParse;
@@ -76,7 +75,9 @@ pub(super) fn accept(
     websocket.accepts_text = accepts_text;
     let foreign = request.headers().get(header::ORIGIN).filter(|origin| is_foreign(origin, &settings.allowed_origins));
     websocket.foreign_page = foreign.map(|origin| Box::new(ForeignPage { origin: loggable(origin), origins_key }));
-    websocket.is_proxied = warren_net::PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
+    let authority = request.uri().authority().map(|authority| authority.as_str());
+    let headers = request.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    websocket.is_remote_request = !warren_net::is_local_request(authority, headers);
     websocket.authorization =
         request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()).map(Box::from);
     Ok((response, websocket))
@@ -121,10 +122,7 @@ fn loggable(origin: &HeaderValue) -> String {
 /// header would prove nothing, because a site can make its own name resolve to this machine.
 fn is_foreign(origin: &HeaderValue, named: &[String]) -> bool {
     let uri = Uri::try_from(origin.as_bytes()).unwrap_or_default();
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    // Names below `localhost` are reserved for the loopback address too (RFC 6761, section 6.3).
-    let is_local =
-        host == "localhost" || host.ends_with(".localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let is_local = uri.host().is_some_and(warren_net::is_local_host);
     !is_local && !named.iter().any(|site| site.as_bytes() == origin.as_bytes())
 }
 

@@ -34,7 +34,7 @@ type Io = TokioIo<Pin<Box<TimeoutWriter<Socket>>>>;
 pub struct Peer {
     /// Its address.
     pub address: SocketAddr,
-    /// Whether it is on this machine, and not behind a reverse proxy.
+    /// Whether it is on this machine, is not behind a reverse proxy, and has named no foreign host.
     pub loopback: bool,
     /// Whether it connected with TLS.
     pub tls: bool,
@@ -43,8 +43,10 @@ pub struct Peer {
 impl Peer {
     /// Adds the connection's peer to one of its requests.
     fn attach_to(self, request: &mut Request<Incoming>) {
-        let is_proxied = warren_net::PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
-        request.extensions_mut().insert(Peer { loopback: self.loopback && !is_proxied, ..self });
+        let authority = request.uri().authority().map(|authority| authority.as_str());
+        let headers = request.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+        let loopback = self.loopback && warren_net::is_local_request(authority, headers);
+        request.extensions_mut().insert(Peer { loopback, ..self });
     }
 }
 
