@@ -1,5 +1,7 @@
 //! One connection to one server, and the two operations that the backend needs. The caller bounds their time.
 
+use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ldap3::{
@@ -90,10 +92,38 @@ pub struct Entry {
     pub values: Vec<String>,
 }
 
+/// When a connection is encrypted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TlsMode {
+    /// From the first byte.
+    Implicit,
+    /// The connection begins in the clear and is upgraded.
+    StartTls,
+    /// The default: StartTLS, unless the connection stays on this machine.
+    StartTlsUnlessLoopback,
+}
+
+impl TlsMode {
+    fn applies_to(self, server: IpAddr) -> bool {
+        self != TlsMode::StartTlsUnlessLoopback || !server.to_canonical().is_loopback()
+    }
+
+    /// Adds the remedy to the failure of a handshake that no line of the configuration has asked for.
+    fn explain(self, error: ldap3::LdapError) -> ldap3::LdapError {
+        if self != TlsMode::StartTlsUnlessLoopback {
+            return error;
+        }
+        let text = format!(
+            "StartTLS failed: {error}. Name the server's CA in auth_ldap.ssl_options.cacertfile, or set \
+             auth_ldap.use_starttls = false to send passwords in plain text"
+        );
+        io::Error::other(text).into()
+    }
+}
+
 pub struct Tls {
     pub connector: TlsConnector,
-    /// Whether the connection begins in the clear and is upgraded.
-    pub starttls: bool,
+    pub mode: TlsMode,
     /// What certificates must name, instead of each server's own name.
     pub server_name: Option<Host>,
 }
@@ -110,14 +140,20 @@ impl Connection {
         let socket = tokio::net::TcpStream::connect(format!("{host}:{port}")).await?;
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
+        let server = socket.peer_addr()?.ip();
+        let tls = tls.filter(|tls| tls.mode.applies_to(server));
         let mut settings = LdapConnSettings::new().set_std_stream(StdStream::Tcp(socket.into_std()?));
         if let Some(tls) = tls {
-            settings = settings.set_config(tls.connector.config()).set_starttls(tls.starttls);
+            settings = settings.set_config(tls.connector.config()).set_starttls(tls.mode != TlsMode::Implicit);
         }
         // Given a socket, ldap3 uses the URL's host only to verify the certificate.
         let name = tls.and_then(|tls| tls.server_name.as_ref()).unwrap_or(host);
-        let scheme = if tls.is_some_and(|tls| !tls.starttls) { "ldaps" } else { "ldap" };
-        let (connection, ldap) = LdapConnAsync::with_settings(settings, &format!("{scheme}://{name}")).await?;
+        let scheme = if tls.is_some_and(|tls| tls.mode == TlsMode::Implicit) { "ldaps" } else { "ldap" };
+        let opened = LdapConnAsync::with_settings(settings, &format!("{scheme}://{name}")).await;
+        let (connection, ldap) = opened.map_err(|error| match tls {
+            Some(tls) => tls.mode.explain(error),
+            None => error,
+        })?;
         let mut driver = JoinSet::new();
         driver.spawn(connection.drive());
         Ok(Connection { ldap, _driver: driver })
@@ -205,4 +241,17 @@ impl Connection {
 
 fn served(result: LdapResult) -> Result<LdapResult, ldap3::LdapError> {
     if matches!(result.rc, code::BUSY | code::UNAVAILABLE) { Err(result.into()) } else { Ok(result) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_leaves_loopback_plain() {
+        let servers = ["127.0.1.1", "::1", "::ffff:127.0.0.1", "192.0.2.1"].map(|ip| ip.parse::<IpAddr>().unwrap());
+        let encrypts = |mode: TlsMode| servers.map(|server| mode.applies_to(server));
+        assert_eq!(encrypts(TlsMode::StartTlsUnlessLoopback), [false, false, false, true]);
+        assert_eq!([TlsMode::StartTls, TlsMode::Implicit].map(encrypts), [[true; 4]; 2]);
+    }
 }

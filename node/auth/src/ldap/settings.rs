@@ -7,7 +7,7 @@ use std::time::Duration;
 use url::Host;
 use warren_net::{Applied, TlsConnector, TlsOptions};
 
-use super::connection::{Identity, Tls};
+use super::connection::{Identity, Tls, TlsMode};
 use super::directory::{Directory, Lookup, Queries};
 use super::pool::{Pool, PoolConfig};
 use super::template::Template;
@@ -38,7 +38,7 @@ pub struct LdapSettings {
     lookup_bind: Bind,
     other_bind: Bind,
     use_ssl: bool,
-    use_starttls: bool,
+    use_starttls: Option<bool>,
     tls: TlsOptions,
     server_name: Option<Host>,
     queries: Queries,
@@ -70,7 +70,7 @@ impl LdapSettings {
             ["other_bind", ..] => self.other_bind.set(&key[1..], text)?,
             ["anon_auth"] => return value::boolean(text).map(|_| Applied::NoEffect("an empty password never binds")),
             ["use_ssl"] => self.use_ssl = value::boolean(text)?,
-            ["use_starttls"] => self.use_starttls = value::boolean(text)?,
+            ["use_starttls"] => self.use_starttls = Some(value::boolean(text)?),
             ["ssl_options"] if text == "none" => self.tls = TlsOptions::default(),
             ["ssl_options", "sni"] if text == "disable" => {
                 return Ok(Applied::NoEffect("the server's name is always verified"));
@@ -94,7 +94,7 @@ impl LdapSettings {
         let looks_up = self.lookup_attribute.is_some();
         let is_group_base = self.group_base.is_none() && self.needs_group_base();
         Some(match *key {
-            ["ssl_options", _, ..] if !self.use_ssl && !self.use_starttls => "neither use_ssl nor use_starttls is on",
+            ["ssl_options", _, ..] if matches!(self.tls_mode(), Ok(None)) => "neither use_ssl nor use_starttls is on",
             ["dn_lookup_bind", ..] if !looks_up => "dn_lookup_attribute is not set",
             ["dn_lookup_base"] if !looks_up && !is_group_base => "dn_lookup_attribute is not set",
             ["dn_lookup_bind", _] if self.lookup_bind.mode.is_some() => "dn_lookup_bind itself is set",
@@ -152,17 +152,41 @@ impl LdapSettings {
         Ok(Some(Lookup { base, attribute, bind: self.lookup_bind.identity("dn_lookup_bind")? }))
     }
 
-    fn tls(&self) -> Result<Option<Tls>, SettingError> {
-        let server_name = self.server_name.clone();
-        match (self.use_ssl, self.use_starttls) {
-            (false, false) => Ok(None),
-            (true, true) => Err(SettingError::Unsupported("auth_ldap.use_ssl together with use_starttls")),
-            // ldap3 cannot verify a certificate against an IPv6 address.
-            _ if server_name.is_none() && self.servers.values().any(|host| matches!(host, Host::Ipv6(_))) => {
-                Err(SettingError::Unsupported("TLS to an IPv6 address without auth_ldap.ssl_options.sni"))
+    /// `None` if all connections are plain.
+    fn tls_mode(&self) -> Result<Option<TlsMode>, SettingError> {
+        Ok(match (self.use_ssl, self.use_starttls) {
+            (true, Some(true)) => {
+                return Err(SettingError::Unsupported("auth_ldap.use_ssl together with use_starttls"));
             }
-            (_, starttls) => Ok(Some(Tls { connector: TlsConnector::new(&self.tls)?, starttls, server_name })),
+            (true, _) => Some(TlsMode::Implicit),
+            (false, Some(true)) => Some(TlsMode::StartTls),
+            (false, Some(false)) => None,
+            (false, None) => (!self.servers.values().all(is_loopback)).then_some(TlsMode::StartTlsUnlessLoopback),
+        })
+    }
+
+    fn tls(&self) -> Result<Option<Tls>, SettingError> {
+        let Some(mode) = self.tls_mode()? else { return Ok(None) };
+        let is_default = mode == TlsMode::StartTlsUnlessLoopback;
+
+        // ldap3 cannot verify a certificate against an IPv6 address.
+        let needs_name = |host: &Host| matches!(host, Host::Ipv6(_)) && !(is_default && is_loopback(host));
+        if self.server_name.is_none() && self.servers.values().any(needs_name) {
+            return Err(SettingError::Unsupported(if is_default {
+                "an IPv6 address without auth_ldap.ssl_options.sni or auth_ldap.use_starttls = false"
+            } else {
+                "TLS to an IPv6 address without auth_ldap.ssl_options.sni"
+            }));
         }
+        Ok(Some(Tls { connector: TlsConnector::new(&self.tls)?, mode, server_name: self.server_name.clone() }))
+    }
+}
+
+fn is_loopback(host: &Host) -> bool {
+    match host {
+        Host::Ipv4(ip) => ip.is_loopback(),
+        Host::Ipv6(ip) => ip.is_loopback(),
+        Host::Domain(name) => name == "localhost",
     }
 }
 
@@ -246,10 +270,25 @@ mod tests {
             ("queries.vhost = {constant, false}", "unknown key"),
             ("use_ssl = true; use_starttls = true", "together"),
             ("use_ssl = true; servers.2 = ::1", "sni"),
+            ("servers.2 = 2001:db8::1", "use_starttls = false"),
             ("use_starttls = true; ssl_options.verify = verify_none", "always verified"),
         ] {
             let error = read(lines).map(drop).expect_err(lines).to_string();
             assert!(error.contains(expected), "{lines}: {error}");
+        }
+    }
+
+    #[test]
+    fn another_host_gets_starttls_unless_a_line_says_otherwise() {
+        for (lines, expected) in [
+            ("servers.2 = ::1", None),
+            ("servers.2 = ldap.test", Some(TlsMode::StartTlsUnlessLoopback)),
+            ("servers.2 = ldap.test; use_ssl = false", Some(TlsMode::StartTlsUnlessLoopback)),
+            ("servers.2 = ldap.test; use_starttls = false", None),
+            ("servers.2 = ldap.test; use_ssl = true", Some(TlsMode::Implicit)),
+            ("use_starttls = true", Some(TlsMode::StartTls)),
+        ] {
+            assert_eq!(read(lines).unwrap().tls_mode().unwrap(), expected, "{lines}");
         }
     }
 

@@ -270,8 +270,10 @@ impl Lines<'_> {
         }
         self.copy("LDAP_SERVERS_PORT", "auth_ldap.port", &[]);
         self.copy("LDAP_USER_DN_PATTERN", "auth_ldap.user_dn_pattern", &[]);
-        if let Some((true, origin)) = self.bitnami.switch("LDAP_TLS", self.findings) {
-            self.add("auth_ldap.use_ssl", "true", &origin, &["auth_ldap.use_starttls"]);
+        match self.bitnami.switch("LDAP_TLS", self.findings) {
+            Some((true, origin)) => _ = self.add("auth_ldap.use_ssl", "true", &origin, &["auth_ldap.use_starttls"]),
+            Some((false, origin)) => _ = self.add("auth_ldap.use_starttls", "false", &origin, &[]),
+            None => {}
         }
     }
 }
