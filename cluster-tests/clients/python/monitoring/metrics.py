@@ -5,7 +5,7 @@ import re
 import subprocess
 
 from amqp10.case import Case, all_kinds, becomes, equal
-from harness.api import send
+from harness.api import Reply, send
 from streams.frames import DELIVER, Client
 
 SAMPLE = re.compile(r'(\w+(?:\{(?:\w+="(?:[^"\\\n]|\\["\\n])*",?)+\})?) (\d+(?:\.\d+)?)')
@@ -92,6 +92,33 @@ def test_names_are_escaped_and_every_endpoint_names_its_node(case: Case) -> None
     for path in ["", "/per-object", "/detailed", "/memory-breakdown"]:
         assert any(f'rabbitmq_identity_info{{rabbitmq_node="{case.nodes[0]["name"]}"' in s for s in scrape(case, path))
     assert scrape(case, "/memory-breakdown")["rabbitmq_memory_other_erlang_process_bytes"] > 0
+
+
+def test_another_host_needs_a_login_for_names_and_a_refusal_is_a_finding(case: Case) -> None:
+    case.queue("secret-name", messages=1, queue_type="quorum")
+    user = f"{case.vhost}-scraper"
+    case.ctl("add_user", user, "password")
+    case.ctl("set_user_tags", user, "monitoring")
+
+    def remote(path: str, login: str = "") -> Reply:
+        return send(case.nodes[0]["metrics"], "GET", f"/metrics{path}", login=login, headers={"host": "warren.test"})
+
+    def findings() -> float:
+        return scrape(case, "/health")['warren_health_findings{problem="scrape_refused",severity="warning"}']
+
+    # The chart scrapes the first two paths.
+    for path in ["", "/health", "/memory-breakdown", "/detailed", "/detailed?family=node_metrics&family=auth_attempt_metrics"]:
+        reply = remote(path)
+        assert reply.status == 200 and "secret-name" not in reply.text, path
+    equal(findings(), 0)
+
+    for path, login in [("/per-object", ""), ("/detailed?family=queue_metrics", ""), ("/per-object", "guest:guest")]:
+        reply = remote(path, login)
+        assert reply.status == 401 and "prometheus.authentication.enabled = false" in reply.text, path
+    equal(findings(), 1)
+
+    assert "secret-name" in remote("/per-object", f"{user}:password").text
+    equal(findings(), 0)
 
 
 def test_the_detailed_endpoint_has_only_what_is_asked_for(case: Case) -> None:

@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use tokio::sync::Semaphore;
 use warren_broker::access::Client;
 use warren_http::Peer;
+use warren_management::health::RefusedScrapes;
 use warren_management::metrics::page::Page;
 use warren_management::{Code, Error, Process, Result, metrics};
 
@@ -22,6 +23,9 @@ static SCRAPES: Semaphore = Semaphore::const_new(2);
 /// Pages of health that are built at a time. They wait for other nodes, and must not hold up this node's own metrics.
 static SURVEYS: Semaphore = Semaphore::const_new(1);
 
+const NAMES_NEED_LOGIN: &str = "metrics with the names of queues or clients need a user with the monitoring tag, except via \
+    localhost without a proxy; to serve them to everyone, set prometheus.authentication.enabled = false";
+
 /// The `prometheus.*` keys that are not about listeners.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -29,17 +33,24 @@ pub struct Settings {
     pub path: String,
     /// Whether that endpoint lists every object.
     pub per_object: bool,
-    /// Whether a scrape needs a user with the `monitoring` or `administrator` tag.
-    pub authentication: bool,
+    /// Whether a scrape needs a user with the `monitoring` or `administrator` tag. If the configuration does not say,
+    /// only other hosts need one, and only for the pages with names.
+    pub authentication: Option<bool>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Settings { path: "/metrics".to_owned(), per_object: false, authentication: false }
+        Settings { path: "/metrics".to_owned(), per_object: false, authentication: None }
     }
 }
 
 impl Settings {
+    /// Whether the default asks other hosts to log in for the pages with names. Whoever has turned `per_object` on has
+    /// chosen to publish the names.
+    pub fn protects_names(&self) -> bool {
+        self.authentication.is_none() && !self.per_object
+    }
+
     fn registry(&self, path: &str) -> Option<Registry> {
         match path.strip_prefix(&self.path)?.trim_end_matches('/') {
             "" if !self.per_object => Some(Registry::Aggregated),
@@ -63,9 +74,8 @@ async fn scrape(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    if settings.authentication && !may_scrape(&*process, &peer, &headers).await {
-        let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"Warren metrics\"")];
-        return (StatusCode::UNAUTHORIZED, challenge, "a user with the monitoring tag is required").into_response();
+    if settings.authentication == Some(true) && !may_scrape(&*process, &peer, &headers).await {
+        return challenge("a user with the monitoring tag is required");
     }
     let Some(registry) = settings.registry(uri.path()) else {
         return (StatusCode::NOT_FOUND, "Unknown Registry").into_response();
@@ -74,10 +84,25 @@ async fn scrape(
         Ok(selection) => selection,
         Err(error) => return (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     };
+    if settings.protects_names() && selection.has_names() && !peer.loopback {
+        let is_admitted = may_scrape(&*process, &peer, &headers).await;
+        // Monitoring that is refused goes silent, so health has to tell of it.
+        if let Ok(broker) = process.broker() {
+            broker.service::<RefusedScrapes>().record(peer.address.ip(), is_admitted);
+        }
+        if !is_admitted {
+            tracing::warn!(peer = %peer.address, reason = NAMES_NEED_LOGIN, "scrape refused");
+            return challenge(NAMES_NEED_LOGIN);
+        }
+    }
     match render(process, selection).await {
         Ok(text) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response(),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
     }
+}
+
+fn challenge(reason: &'static str) -> Response {
+    (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Basic realm=\"Warren metrics\"")], reason).into_response()
 }
 
 async fn may_scrape(process: &dyn Process, peer: &Peer, headers: &HeaderMap) -> bool {
@@ -156,4 +181,16 @@ async fn render(process: Arc<dyn Process>, selection: Selection) -> Result<Strin
         page.text
     };
     warren_env::blocking::spawn(write_objects).await.map_err(|error| Error::new(Code::Unavailable, error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_protected_unless_a_line_decides() {
+        assert!(Settings::default().protects_names());
+        assert!(!Settings { authentication: Some(false), ..Settings::default() }.protects_names());
+        assert!(!Settings { per_object: true, ..Settings::default() }.protects_names());
+    }
 }

@@ -8,6 +8,15 @@ use warren_metastore::pcre;
 const MAX_PATTERN: usize = 2000;
 const MAX_COMPILED: usize = 1 << 20;
 
+/// The families of the detailed endpoint that describe only the node.
+const NODE_FAMILIES: [&str; 5] = [
+    "node_metrics",
+    "node_coarse_metrics",
+    "node_persister_metrics",
+    "connection_churn_metrics",
+    "auth_attempt_metrics",
+];
+
 #[derive(Debug, thiserror::Error)]
 pub enum BadQuery {
     #[error("queue: give one pattern of at most {MAX_PATTERN} bytes")]
@@ -61,6 +70,15 @@ impl Selection {
             }
         }
         Ok(selection)
+    }
+
+    /// Whether the page can name queues, exchanges or clients.
+    pub fn has_names(&self) -> bool {
+        match self.registry {
+            Registry::Aggregated | Registry::Memory | Registry::Health => false,
+            Registry::PerObject => true,
+            Registry::Detailed => self.families.iter().any(|family| !NODE_FAMILIES.contains(&family.as_str())),
+        }
     }
 
     pub fn is_aggregated(&self) -> bool {

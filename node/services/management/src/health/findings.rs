@@ -101,6 +101,8 @@ pub enum Problem {
     BackupFailed,
     /// Two intervals have passed without a clean backup.
     BackupOverdue,
+    /// Another host has asked for metrics with names, and has not logged in.
+    ScrapeRefused,
     /// Disks are slow, and no peer's is known to be much better.
     SlowWrites,
     /// A node cannot resolve a peer's host name. If that cuts the peer off, another finding says so.
@@ -141,7 +143,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 52] = [
+    pub const ALL: [Problem; 53] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -176,6 +178,7 @@ impl Problem {
         Problem::NotCopied,
         Problem::BackupFailed,
         Problem::BackupOverdue,
+        Problem::ScrapeRefused,
         Problem::SlowWrites,
         Problem::NameUnresolved,
         Problem::WrongClock,
@@ -233,6 +236,7 @@ impl Problem {
             Problem::NotCopied => "not_copied",
             Problem::BackupFailed => "backup_failed",
             Problem::BackupOverdue => "backup_overdue",
+            Problem::ScrapeRefused => "scrape_refused",
             Problem::SlowWrites => "slow_writes",
             Problem::NameUnresolved => "name_unresolved",
             Problem::WrongClock => "wrong_clock",

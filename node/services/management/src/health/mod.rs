@@ -17,6 +17,7 @@ mod placement;
 mod restart;
 mod roster;
 mod rules;
+mod scrapes;
 mod single_copies;
 mod subscriptions;
 mod summary;
@@ -40,6 +41,7 @@ pub use node::{Node, NodeState};
 pub use outlook::ConfigStatus;
 pub use restart::Pauses;
 pub use roster::keep_roster;
+pub use scrapes::RefusedScrapes;
 pub use summary::{CatchingUp, Link, NodeSummary};
 
 use std::collections::BTreeMap;

@@ -35,6 +35,7 @@ impl Health {
             rules.links(node);
             rules.host_names(node);
             rules.clock(node);
+            rules.scrapes(node);
             rules.replicas(node);
             rules.outboxes(node);
         }

@@ -1,4 +1,5 @@
-//! The findings about single nodes: those that are down, silent, drained or impersonated, and wrong clocks.
+//! The findings about single nodes: those that are down, silent, drained or impersonated, wrong clocks and
+//! refused scrapes.
 
 use std::collections::BTreeSet;
 
@@ -88,6 +89,21 @@ impl Rules<'_> {
             let command = "warren server -n NAME --data-dir DIRECTORY".to_owned();
             self.add(Problem::DuplicateNode, &[node], &[], reason, remedy, command);
         }
+    }
+
+    pub(super) fn scrapes(&mut self, node: &Node) {
+        let Some(hosts) = node.signs().map(|signs| &signs.refused_scrapers).filter(|hosts| !hosts.is_empty()) else {
+            return;
+        };
+        let reason = format!(
+            "Node {} has refused to show {} the metrics that name queues or clients, for want of a login.",
+            node.name,
+            hosts.join(", ")
+        );
+        let remedy =
+            "Set prometheus.authentication.enabled = false, or let the scraper log in as a user with this tag:";
+        let command = "warren ctl set_user_tags USER monitoring".to_owned();
+        self.add(Problem::ScrapeRefused, &[node], &[], reason, remedy, command);
     }
 
     pub(super) fn clock(&mut self, node: &Node) {
