@@ -1,6 +1,6 @@
 //! The chain of authentication backends. The client programs play the identity provider and the HTTP backend.
 
-use warren_cluster_tests::{PortBlock, Program, Setup};
+use warren_cluster_tests::{PortBlock, Program, Setup, wait_for};
 
 use super::pki::Pki;
 use super::{TIMEOUT, assert_exit};
@@ -128,9 +128,19 @@ fn passwords_get_pbkdf2_hashes_by_default() {
 }
 
 #[test]
-fn a_user_logs_in_with_a_pbkdf2_hash_that_was_made_beforehand() {
-    let cluster = Setup::new().start(1);
+fn a_login_rehashes_a_password_only_once_the_upgrade_is_final() {
+    let cluster = Setup::new().line("feature_flags.forced_on_init = -warren_0.11.0").start(1);
     let node = &cluster[0];
+    let warnings = || String::from_utf8_lossy(&node.ctl(&["export_definitions", "-"]).stderr).into_owned();
+    node.ctl_ok(&["add_user", "early", "secret"]);
+    node.ctl_ok(&["authenticate_user", "early", "secret"]);
+    assert!(warnings().contains("'early'"));
+
+    node.ctl_ok(&["enable_feature_flag", "warren_0.11.0"]);
+    node.ctl_ok(&["authenticate_user", "early", "secret"]);
+    wait_for("the rehash", TIMEOUT, || (!warnings().contains("'early'")).then_some(()));
+
+    // A hash that was made beforehand comes without its rounds.
     let hash = node.ctl_ok(&["-s", "hash_password", "secret", "--hashing-algorithm", "pbkdf2-sha256"]);
     node.ctl_ok(&["add_user", "shop", hash.trim(), "--pre-hashed-password"]);
     node.ctl_ok(&["authenticate_user", "shop", "secret"]);

@@ -19,9 +19,7 @@ fn install_target() -> Cluster {
 
 /// A new broker with the guide's quorum queue `orders`, and the classic queue `jobs` of a client that asks for nothing.
 fn install_source() -> Cluster {
-    // It stands in for RabbitMQ, so its `guest` has RabbitMQ's default hash.
-    let hash = "password_hashing_module = rabbit_password_hashing_sha256";
-    let source = Setup::new().named("rabbit").http().shovels().line(hash).start(1);
+    let source = Setup::new().named("rabbit").http().shovels().start(1);
     amqp::with_channel(&source[0], async |channel| {
         amqp::declare_quorum(&channel, "orders").await.unwrap();
         amqp::try_declare(&channel, "jobs", &[]).await.unwrap();

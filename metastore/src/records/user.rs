@@ -1,5 +1,6 @@
 //! Users and their passwords.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use md5::Md5;
@@ -13,6 +14,7 @@ use crate::machine::Write;
 use crate::tree::{Comparison, Condition, Guard, Op, Payload, Tree};
 
 const SALT: usize = 4;
+const PBKDF2_SALT: usize = 16;
 
 /// How the stored password hash was made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -42,6 +44,12 @@ impl HashingAlgorithm {
         Self::KNOWN.iter().copied().find(|algorithm| !hash.is_empty() && User::is_hash(*algorithm, hash))
     }
 
+    /// Whether both are PBKDF2 hashes with the same salt. A rehash keeps the salt, and a new password gets a random one.
+    pub fn share_pbkdf2_salt(first: &[u8], second: &[u8]) -> bool {
+        [first, second].iter().all(|hash| Self::of_hash(hash) == Some(Self::PBKDF2_SHA256))
+            && first[..PBKDF2_SALT] == second[..PBKDF2_SALT]
+    }
+
     /// The name in definitions files.
     pub fn name(self) -> &'static str {
         match self {
@@ -64,7 +72,7 @@ impl HashingAlgorithm {
             HashingAlgorithm::Sha256 => Some(SALT + 32),
             HashingAlgorithm::Sha512 => Some(SALT + 64),
             HashingAlgorithm::Md5 => Some(SALT + 16),
-            HashingAlgorithm::PBKDF2_SHA256 => Some(16 + 32),
+            HashingAlgorithm::PBKDF2_SHA256 => Some(PBKDF2_SALT + 32),
             HashingAlgorithm::Other(_) => None,
         }
     }
@@ -92,6 +100,9 @@ pub struct User {
     pub password_hash: Vec<u8>,
     /// What H is.
     pub hashing_algorithm: HashingAlgorithm,
+    /// The rounds of a PBKDF2 hash, if they are known. Set only with the feature flag `warren_0.11.0`, because a node of
+    /// 0.10 would keep the field when it replaces the hash.
+    pub password_rounds: Option<NonZeroU32>,
     /// `administrator`, `monitoring`, ..., and free words.
     pub tags: Vec<String>,
     /// Connections at most; negative or `None` = no limit.
@@ -117,6 +128,9 @@ struct Wire {
     max_connections: Option<i64>,
     #[prost(sint64, optional, tag = "6")]
     max_channels: Option<i64>,
+    /// 0 if unknown.
+    #[prost(uint32, tag = "7")]
+    password_rounds: u32,
 }
 
 impl Record for User {
@@ -136,12 +150,13 @@ impl Record for User {
             tags: self.tags.clone(),
             max_connections: self.max_connections,
             max_channels: self.max_channels,
+            password_rounds: self.password_rounds.map_or(0, NonZeroU32::get),
         };
         stored::encode::<Self>(&wire, &self.unknown)
     }
 
     fn decode(payload: &Payload) -> Result<Self, Invalid> {
-        let (wire, unknown) = stored::decode::<Self, Wire>(payload, 6)?;
+        let (wire, unknown) = stored::decode::<Self, Wire>(payload, 7)?;
         Ok(User {
             name: wire.name.into(),
             password_hash: wire.password_hash,
@@ -151,6 +166,7 @@ impl Record for User {
                 2 => HashingAlgorithm::Md5,
                 other => HashingAlgorithm::Other(other),
             },
+            password_rounds: NonZeroU32::new(wire.password_rounds),
             tags: wire.tags,
             max_connections: wire.max_connections,
             max_channels: wire.max_channels,
@@ -175,6 +191,7 @@ impl User {
     /// [`set_password`](Self::set_password) with an algorithm that this crate computes.
     pub fn set_password_with(&mut self, algorithm: HashingAlgorithm, password: &[u8], salt: [u8; SALT]) {
         self.hashing_algorithm = algorithm;
+        self.password_rounds = None;
         let hash = algorithm.hash(&salt, password).unwrap_or_default();
         self.password_hash = [&salt[..], &hash].concat();
     }
@@ -198,6 +215,20 @@ impl User {
         // Compare in constant time, so that the duration does not reveal where the hashes differ.
         let differing = computed.iter().zip(stored).fold(0, |bits, (a, b)| bits | (a ^ b));
         stored.len() == computed.len() && differing == 0
+    }
+
+    /// Whether the user has a PBKDF2 hash whose rounds are not recorded.
+    pub fn has_unknown_rounds(&self) -> bool {
+        self.hashing_algorithm == HashingAlgorithm::PBKDF2_SHA256
+            && !self.password_hash.is_empty()
+            && self.password_rounds.is_none()
+    }
+
+    /// Whether this record's hash is what a login has made of the hash in `earlier`.
+    pub fn is_rehash_of(&self, earlier: &User) -> bool {
+        earlier.has_unknown_rounds()
+            && self.password_rounds.is_some()
+            && HashingAlgorithm::share_pbkdf2_salt(&self.password_hash, &earlier.password_hash)
     }
 
     /// Whether the user has the tag.

@@ -38,7 +38,7 @@ pub use oauth2::Token;
 pub use oauth2::sign_in::{
     Attempt, Grant, RelyingParty, SignIn, SignInError, SignInResource, SignInSettings, SignInWarning,
 };
-pub use passwords::{PasswordHash, Passwords};
+pub use passwords::{Batch, PBKDF2_ROUNDS, PasswordHash, Passwords, Rounds};
 pub use question::{Client, Question, Resource, permission_name};
 pub use settings::ChainSettings;
 pub use turns::Silent;

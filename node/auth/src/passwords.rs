@@ -3,6 +3,9 @@
 //! A PBKDF2 hash takes tens of milliseconds of a core, so it is computed on a few threads, for which callers wait in
 //! turn. The outcome of a check is remembered. A fleet that shares a user, or an HTTP client that sends its password
 //! with each request, therefore costs one hash.
+//!
+//! Releases 0.9 and 0.10 used fewer rounds than RabbitMQ under the same algorithm's name, and a hash does not show its
+//! rounds. So a check tries both numbers, and a user's record says which one is known to fit.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -21,8 +24,6 @@ use crate::deadline::Pause;
 use crate::turns::Turns;
 
 const PBKDF2: HashingAlgorithm = HashingAlgorithm::PBKDF2_SHA256;
-/// RabbitMQ's parameters. A stored hash does not say what they were, so they cannot change.
-const ROUNDS: NonZeroU32 = NonZeroU32::new(210_000).unwrap();
 const SALT_BYTES: usize = 16;
 const KEY_BYTES: usize = 32;
 
@@ -34,6 +35,20 @@ const WRONG_BYTES: usize = 1 << 20;
 /// The line in which new passwords wait, so that they do not wait behind a crowd of logins.
 const NEW_PASSWORDS: &str = "new passwords";
 
+/// The rounds of PBKDF2 in RabbitMQ.
+pub const PBKDF2_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
+/// The rounds of releases 0.9 and 0.10.
+const FORMER_ROUNDS: NonZeroU32 = NonZeroU32::new(210_000).unwrap();
+
+/// The rounds of a new PBKDF2 hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rounds {
+    /// [`PBKDF2_ROUNDS`], which the user's record then names.
+    Current,
+    /// The only number that a node of 0.10 verifies.
+    Former,
+}
+
 /// A password as a user's record stores it.
 #[derive(Clone)]
 pub struct PasswordHash {
@@ -41,21 +56,35 @@ pub struct PasswordHash {
     pub algorithm: HashingAlgorithm,
     /// The salt, and then the hash.
     pub bytes: Vec<u8>,
+    /// See [`User::password_rounds`].
+    pub rounds: Option<NonZeroU32>,
 }
 
 impl PasswordHash {
+    /// The user's password.
+    pub fn of(user: &User) -> Self {
+        PasswordHash {
+            algorithm: user.hashing_algorithm,
+            bytes: user.password_hash.clone(),
+            rounds: user.password_rounds,
+        }
+    }
+
     /// Hashes a password with a random salt. PBKDF2 blocks the thread, so a node calls [`Passwords::hash`].
     pub fn compute(algorithm: HashingAlgorithm, password: &[u8]) -> Self {
-        if algorithm != PBKDF2 {
-            let mut user = User::default();
-            user.set_password_with(algorithm, password, (random::id() as u32).to_le_bytes());
-            return PasswordHash { algorithm, bytes: user.password_hash };
+        if algorithm == PBKDF2 {
+            return PasswordHash::derive(&random_salt(), Rounds::Current, password);
         }
+        let mut user = User::default();
+        user.set_password_with(algorithm, password, (random::id() as u32).to_le_bytes());
+        PasswordHash::of(&user)
+    }
 
-        let salt = [random::id(), random::id()].map(u64::to_le_bytes).concat();
+    fn derive(salt: &[u8], rounds: Rounds, password: &[u8]) -> Self {
+        let recorded = (rounds == Rounds::Current).then_some(PBKDF2_ROUNDS);
         let mut key = [0; KEY_BYTES];
-        pbkdf2::derive(PBKDF2_HMAC_SHA256, ROUNDS, &salt, password, &mut key);
-        PasswordHash { algorithm, bytes: [&salt[..], &key[..]].concat() }
+        pbkdf2::derive(PBKDF2_HMAC_SHA256, recorded.unwrap_or(FORMER_ROUNDS), salt, password, &mut key);
+        PasswordHash { algorithm: PBKDF2, bytes: [salt, &key[..]].concat(), rounds: recorded }
     }
 
     /// Whether it is the hash of `password`. PBKDF2 blocks the thread, so a node calls [`Passwords::verify`].
@@ -65,8 +94,13 @@ impl PasswordHash {
             self.give_to(&mut user);
             return user.verify(password);
         }
+
+        // Try both numbers even if one is recorded. A wrong password then takes equally long for all users, so its
+        // timing does not tell the users with older hashes from names that do not exist.
+        let order = if self.rounds.is_some() { [PBKDF2_ROUNDS, FORMER_ROUNDS] } else { [FORMER_ROUNDS, PBKDF2_ROUNDS] };
         self.bytes.split_at_checked(SALT_BYTES).is_some_and(|(salt, key)| {
-            key.len() == KEY_BYTES && pbkdf2::verify(PBKDF2_HMAC_SHA256, ROUNDS, salt, password, key).is_ok()
+            let fits = |rounds| pbkdf2::verify(PBKDF2_HMAC_SHA256, rounds, salt, password, key).is_ok();
+            key.len() == KEY_BYTES && order.into_iter().any(fits)
         })
     }
 
@@ -74,12 +108,30 @@ impl PasswordHash {
     pub fn give_to(&self, user: &mut User) {
         user.hashing_algorithm = self.algorithm;
         user.password_hash.clone_from(&self.bytes);
+        user.password_rounds = self.rounds;
     }
+}
+
+fn random_salt() -> Vec<u8> {
+    [random::id(), random::id()].map(u64::to_le_bytes).concat()
+}
+
+/// What a new password is hashed for, which decides the threads that it may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Batch {
+    /// One user. The password takes turns with the logins.
+    Single,
+    /// An import. Its passwords use all cores, and take no turn from the logins.
+    Import,
 }
 
 /// The hashing of a node.
 pub struct Passwords {
+    /// For logins and single new passwords.
     turns: Arc<Turns>,
+    import_turns: Arc<Turns>,
+    /// Nobody waits for a rehash, so one thread does them all.
+    rehash_turn: Arc<Turns>,
     outcomes: Arc<Mutex<Outcomes>>,
     /// A lock for each user whose password is being checked. Only its holder waits for a turn, so one user's clients
     /// take one place in line, and those behind the holder find its outcome.
@@ -97,21 +149,55 @@ impl Passwords {
     fn with_threads(threads: usize) -> Self {
         let outcomes =
             Outcomes { right: Cache::new(OUTCOME_TTL, RIGHT_BYTES), wrong: Cache::new(OUTCOME_TTL, WRONG_BYTES) };
+        // Every hash ends, so nobody has a reason to give up.
+        let turns = |count| Arc::new(Turns::new(count, Duration::MAX));
         Passwords {
-            // Every hash ends, so nobody has a reason to give up.
-            turns: Arc::new(Turns::new(threads, Duration::MAX)),
+            turns: turns(threads),
+            import_turns: turns(blocking::cores()),
+            rehash_turn: turns(1),
             outcomes: Arc::new(Mutex::new(outcomes)),
             checking: Mutex::default(),
         }
     }
 
     /// Hashes a new password with a random salt. Only PBKDF2 waits.
-    pub async fn hash(&self, algorithm: HashingAlgorithm, password: &[u8]) -> PasswordHash {
+    pub async fn hash(
+        &self,
+        algorithm: HashingAlgorithm,
+        rounds: Rounds,
+        password: &[u8],
+        batch: Batch,
+    ) -> PasswordHash {
         if algorithm != PBKDF2 {
             return PasswordHash::compute(algorithm, password);
         }
-        let password = password.to_vec();
-        self.in_turn(NEW_PASSWORDS, move || PasswordHash::compute(algorithm, &password)).await
+        let turns = match batch {
+            Batch::Single => &self.turns,
+            Batch::Import => &self.import_turns,
+        };
+        self.derive(turns, random_salt(), rounds, password).await
+    }
+
+    /// Hashes a user's verified PBKDF2 password again, with the current rounds. The salt stays, so all nodes get the same
+    /// result, and a hash that already has these rounds does not change.
+    pub async fn rehash(&self, user: &User, password: &[u8]) -> PasswordHash {
+        let salt = user.password_hash.iter().take(SALT_BYTES).copied().collect();
+        self.derive(&self.rehash_turn, salt, Rounds::Current, password).await
+    }
+
+    /// Also remembers that the password fits, which spares this node a hash at the next login.
+    async fn derive(&self, turns: &Arc<Turns>, salt: Vec<u8>, rounds: Rounds, password: &[u8]) -> PasswordHash {
+        let owned = password.to_vec();
+        let hash = in_turn(turns, NEW_PASSWORDS, move || PasswordHash::derive(&salt, rounds, &owned)).await;
+        self.outcomes.lock().insert(outcome_key(&hash.bytes, password), true);
+        hash
+    }
+
+    /// A user whom no password opens, and whose check costs as much as a real one. Each name has a hash of its own, so
+    /// that the remembered outcome for one name does not answer for another.
+    pub fn decoy(name: &str) -> User {
+        let password_hash = [&[0; SALT_BYTES][..], &Sha256::digest(name.as_bytes())[..]].concat();
+        User { name: name.into(), password_hash, hashing_algorithm: PBKDF2, ..User::default() }
     }
 
     /// Whether this is the user's password. Only PBKDF2 waits, in the line that `line` names. The lines alternate.
@@ -123,7 +209,7 @@ impl Passwords {
             return false;
         }
 
-        let key = outcome_key(user, password);
+        let key = outcome_key(&user.password_hash, password);
         if let Some(is_right) = self.outcome(&key) {
             return is_right;
         }
@@ -135,7 +221,7 @@ impl Passwords {
             return is_right;
         }
 
-        let stored = PasswordHash { algorithm: PBKDF2, bytes: user.password_hash.clone() };
+        let stored = PasswordHash::of(user);
         let password = password.to_vec();
         let outcomes = Arc::clone(&self.outcomes);
         // The thread stores the outcome, so that a client which gave up meanwhile finds it at its next attempt.
@@ -145,19 +231,19 @@ impl Passwords {
             is_right
         };
         let line = line();
-        self.in_turn(&line, check).await
+        in_turn(&self.turns, &line, check).await
     }
 
     fn outcome(&self, key: &Key) -> Option<bool> {
         self.outcomes.lock().get(key)
     }
+}
 
-    async fn in_turn<T: Send + 'static>(&self, line: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
-        match self.turns.run(line, move || Ok(work())).await {
-            Ok(outcome) => outcome,
-            // Only a runtime that is shutting down drops the work, and it drops the caller next.
-            Err(_) => std::future::pending().await,
-        }
+async fn in_turn<T: Send + 'static>(turns: &Arc<Turns>, line: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
+    match turns.run(line, move || Ok(work())).await {
+        Ok(outcome) => outcome,
+        // Only a runtime that is shutting down drops the work, and it drops the caller next.
+        Err(_) => std::future::pending().await,
     }
 }
 
@@ -180,9 +266,8 @@ impl Outcomes {
 }
 
 /// A digest, so that no password is kept. The stored hash has a fixed length, and salts it.
-fn outcome_key(user: &User, password: &[u8]) -> Key {
-    let name = Sha256::digest(user.name.as_bytes());
-    Sha256::new().chain_update(&user.password_hash).chain_update(name).chain_update(password).finalize().into()
+fn outcome_key(stored: &[u8], password: &[u8]) -> Key {
+    Sha256::new().chain_update(stored).chain_update(password).finalize().into()
 }
 
 /// A share in a user's entry of [`Passwords::checking`]. The last one removes the entry.
@@ -219,8 +304,10 @@ mod tests {
 
     use super::*;
 
-    /// `open sesame`, as Python's `hashlib.pbkdf2_hmac` hashes it with the salt 0, 1, ... 15.
+    /// `open sesame`, as Python's `hashlib.pbkdf2_hmac` hashes it with the salt 0, 1, ... 15 and 210,000 rounds.
     const SESAME: &str = "AAECAwQFBgcICQoLDA0OD9tlk60AltVr/nyfmP16q0T559IRci24sZ3Wa38gKhFo";
+    /// The same with 600,000 rounds.
+    const SESAME_OF_RABBITMQ: &str = "AAECAwQFBgcICQoLDA0ODwT3ZmL1k+yh3bf9wg+nZkN3H2ovUxkLVAnK3VoGs1a9";
 
     fn user(name: &str) -> User {
         let password_hash = BASE64_STANDARD.decode(SESAME).unwrap();
@@ -257,8 +344,40 @@ mod tests {
         assert!(passwords.verify(&user, b"open sesame", String::new).await);
         drop(only_turn);
 
-        passwords.hash(PBKDF2, b"new").await.give_to(&mut user);
+        passwords.hash(PBKDF2, Rounds::Former, b"new", Batch::Single).await.give_to(&mut user);
         assert!(!passwords.verify(&user, b"open sesame", String::new).await);
         assert!(passwords.verify(&user, b"new", String::new).await);
+    }
+
+    #[tokio::test]
+    async fn a_hash_of_rabbitmq_needs_no_recorded_rounds() {
+        let imported = User { password_hash: BASE64_STANDARD.decode(SESAME_OF_RABBITMQ).unwrap(), ..user("shop") };
+        assert!(Passwords::with_threads(1).verify(&imported, b"open sesame", String::new).await);
+    }
+
+    #[tokio::test]
+    async fn rehashes_and_imports_take_no_turn_from_logins_and_spare_the_next_login_its_hash() {
+        let passwords = Passwords::with_threads(1);
+        let _only_turn = passwords.turns.take("").await.unwrap();
+        let old = user("shop");
+
+        let mut new = old.clone();
+        passwords.rehash(&old, b"open sesame").await.give_to(&mut new);
+        assert_eq!(BASE64_STANDARD.encode(&new.password_hash), SESAME_OF_RABBITMQ);
+        assert_eq!(new.password_rounds, Some(PBKDF2_ROUNDS));
+        assert!(new.is_rehash_of(&old));
+        assert!(passwords.verify(&new, b"open sesame", String::new).await);
+
+        passwords.hash(PBKDF2, Rounds::Current, b"new", Batch::Import).await.give_to(&mut new);
+        assert!(!new.is_rehash_of(&old));
+        assert!(passwords.verify(&new, b"new", String::new).await);
+    }
+
+    #[tokio::test]
+    async fn a_hash_for_the_previous_release_has_its_rounds_and_records_none() {
+        let hash = Passwords::with_threads(1).hash(PBKDF2, Rounds::Former, b"new", Batch::Single).await;
+        let (salt, key) = hash.bytes.split_at(SALT_BYTES);
+        pbkdf2::verify(PBKDF2_HMAC_SHA256, NonZeroU32::new(210_000).unwrap(), salt, b"new", key).unwrap();
+        assert_eq!(hash.rounds, None);
     }
 }

@@ -52,6 +52,8 @@ pub(super) struct User {
     pub password_hash: Option<String>,
     pub password: Option<String>,
     pub hashing_algorithm: Option<String>,
+    /// The rounds of a PBKDF2 hash. Only Warren's exports have them.
+    pub warren_password_rounds: Option<u32>,
     /// A list, or a text with commas.
     pub tags: Value,
     /// An object; some versions write an empty list.

@@ -5,12 +5,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use warren_broker::definitions::export::PBKDF2_WARNING;
+use warren_broker::definitions::hash_warnings::HashWarnings;
 use warren_broker::definitions::{Document, Rehearsal};
 use warren_management::health::quoted;
 use warren_management::wire::PLAN_IMPORT;
 use warren_management::{Code, Error};
-use warren_metastore::records::HashingAlgorithm;
 
 use super::Call;
 use super::format::Formatter;
@@ -38,8 +37,9 @@ pub async fn export(call: &Call) -> Exit {
     if let Some(refusal) = &reply.refusal {
         return call.refused(refusal);
     }
-    if reply.text.contains(&format!("\"{}\"", HashingAlgorithm::PBKDF2_SHA256.name())) {
-        complain!("Warning: {PBKDF2_WARNING}");
+    match HashWarnings::of_export(&reply.text) {
+        Ok(warnings) => warnings.lines(usize::MAX).iter().for_each(|line| complain!("Warning: {line}")),
+        Err(error) => complain!("Warning: the password hashes of the export were not checked: {error}"),
     }
     if file == "-" {
         print(&reply.text);

@@ -1,6 +1,6 @@
 //! Checks the passwords of internal users.
 
-use warren_auth::{TagLookup, UserDatabase};
+use warren_auth::{Passwords, TagLookup, UserDatabase};
 use warren_metastore::records::{HashingAlgorithm, User};
 
 use super::Access;
@@ -16,6 +16,9 @@ impl UserDatabase for Access {
                 // The check may have waited, so the user may have been deleted or changed meanwhile.
                 let user = self.metadata.user(name)?;
                 if user.password_hash == checked.password_hash {
+                    if is_right {
+                        self.rehashes.begin(&user, password);
+                    }
                     return is_right.then(|| user.tags.clone());
                 }
             }
@@ -40,11 +43,9 @@ impl Access {
             return;
         }
 
-        let hashing_algorithm = self.config.passwords.hashing;
         // No user has the empty name, which comes with the tokens for a later backend.
-        if hashing_algorithm == HashingAlgorithm::PBKDF2_SHA256 && !name.is_empty() {
-            let decoy = User { name: name.into(), password_hash: vec![0; 48], hashing_algorithm, ..User::default() };
-            self.has_password(&decoy, password).await;
+        if self.config.passwords.hashing == HashingAlgorithm::PBKDF2_SHA256 && !name.is_empty() {
+            self.has_password(&Passwords::decoy(name), password).await;
         } else if user.is_none() {
             std::hint::black_box(self.decoy_user.verify(password));
         }

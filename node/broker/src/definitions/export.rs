@@ -1,5 +1,6 @@
 //! Writing a document, piece by piece: it is never in memory as a whole.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -10,8 +11,8 @@ use warren_cluster::identity;
 use warren_metastore::field_json::{clipped, encoded};
 use warren_metastore::projections::View;
 use warren_metastore::records::{
-    Binding, Cluster, DestinationKind, Exchange, GlobalParameter, HashingAlgorithm, Invalid, OperatorPolicy, Parameter,
-    Permission, Policy, TopicPermission, User, Vhost,
+    Binding, Cluster, DestinationKind, Exchange, GlobalParameter, Invalid, OperatorPolicy, Parameter, Permission,
+    Policy, TopicPermission, User, Vhost,
 };
 
 use super::exact_binding;
@@ -26,20 +27,14 @@ const INTERNAL: &str = "internal";
 /// The global parameter with the hash of the definitions that were last imported at boot. It is not exported.
 pub const IMPORTED_HASH: &str = "imported_definition_hash_value";
 
-/// What the user of an export with PBKDF2 hashes is told.
-pub const PBKDF2_WARNING: &str = "some users have PBKDF2 password hashes, which RabbitMQ before 4.4 cannot read; \
-    for such a broker, set password_hashing_module = rabbit_password_hashing_sha256 and set their passwords again";
-
-/// Whether [`PBKDF2_WARNING`] applies to an export of all definitions.
-pub fn has_pbkdf2_hashes(view: &View) -> bool {
-    view.users().any(|user| user.hashing_algorithm == HashingAlgorithm::PBKDF2_SHA256)
-}
-
 #[derive(Serialize)]
 struct UserOut<'a> {
     name: &'a str,
     password_hash: String,
     hashing_algorithm: &'static str,
+    /// RabbitMQ and earlier releases ignore this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warren_password_rounds: Option<NonZeroU32>,
     tags: &'a [String],
     limits: Map<String, Value>,
 }
@@ -375,6 +370,7 @@ fn user_out(user: &User) -> UserOut<'_> {
         name: &user.name,
         password_hash: STANDARD.encode(&user.password_hash),
         hashing_algorithm: user.hashing_algorithm.name(),
+        warren_password_rounds: user.password_rounds,
         tags: &user.tags,
         limits: limits(&[("max-connections", user.max_connections), ("max-channels", user.max_channels)]),
     }

@@ -9,6 +9,7 @@
 pub mod boot;
 pub mod exact_binding;
 pub mod export;
+pub mod hash_warnings;
 mod import;
 pub mod queue_arguments;
 mod unsupported;

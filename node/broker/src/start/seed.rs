@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use warren_auth::PasswordHash;
 use warren_cluster::metadata::WriteError;
 use warren_env::time::Instant;
-use warren_metastore::records::{self, User, Vhost};
+use warren_metastore::records::{self, HashingAlgorithm, User, Vhost};
 use warren_metastore::tree::Tree;
 use warren_proto::ids::Incarnation;
 
 use super::StartError;
+use crate::config::DEFAULT_PASSWORD;
 use crate::node::Broker;
 
 /// How long a boot repeats its writes to the legacy store.
@@ -59,6 +61,15 @@ impl Broker {
         }
     }
 
+    /// Everybody knows the default password, so a slow hash would only delay the boot and each node's first login.
+    async fn hash_of_default_user(&self) -> PasswordHash {
+        let password = &self.config.defaults.pass;
+        if password == DEFAULT_PASSWORD && self.config.passwords.hashing == HashingAlgorithm::PBKDF2_SHA256 {
+            return PasswordHash::compute(HashingAlgorithm::Sha256, password.as_bytes());
+        }
+        self.accounts.hash_password(password).await
+    }
+
     /// Writes this node's record and, in a new cluster, the default user and virtual host.
     async fn seed_metadata(&self) -> Result<(), StartError> {
         let record = records::Node {
@@ -100,7 +111,7 @@ impl Broker {
 
         let tags = self.config.defaults.tags.clone();
         let mut user = User { name: self.config.defaults.user.as_str().into(), tags, ..User::default() };
-        self.accounts.hash_password(&self.config.defaults.pass).await.give_to(&mut user);
+        self.hash_of_default_user().await.give_to(&mut user);
         let [configure, write, read] = self.config.defaults.permissions.clone();
         let permission = records::Permission {
             user: self.config.defaults.user.as_str().into(),

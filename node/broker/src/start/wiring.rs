@@ -214,12 +214,13 @@ impl Shared {
         }))
     }
 
-    fn access(&self, accounts: &Accounts) -> Arc<Access> {
+    fn access(&self, accounts: &Arc<Accounts>) -> Arc<Access> {
         Arc::new(Access {
             config: Arc::clone(&self.config),
             metadata: self.metadata.clone(),
             stats: Arc::clone(&self.router.stats),
             passwords: Arc::clone(&accounts.passwords),
+            rehashes: access::Rehashes::new(Arc::clone(accounts)),
             decoy_user: access::decoy_user(),
         })
     }

@@ -191,7 +191,7 @@ impl Command<'_> {
         let Some((old, new)) = delta.old.as_ref().zip(delta.changed()) else {
             return self.object(delta, [UserCreated, UserDeleted], user);
         };
-        if old.password_hash != new.password_hash {
+        if old.password_hash != new.password_hash && !new.is_rehash_of(old) {
             self.emit(if new.password_hash.is_empty() { UserPasswordCleared } else { UserPasswordChanged }, || {
                 user(new)
             });

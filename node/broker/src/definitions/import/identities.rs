@@ -1,16 +1,19 @@
 //! Imports users and their permissions.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
-use warren_auth::PasswordHash;
+use warren_auth::{Batch, PBKDF2_ROUNDS, PasswordHash};
+use warren_cluster::feature_flags::Release;
 use warren_metastore::records::{self, HashingAlgorithm, Unknown};
 
 use super::{Prepared, Rejection, Run, is_nothing, name};
 use crate::definitions::document::{self, tags};
-use crate::operations::admin::{AdminError, Password};
+use crate::operations::admin::AdminError;
 use crate::operations::policy::limits;
 use crate::operations::rules;
 
@@ -23,7 +26,24 @@ pub(super) struct ClearText {
 }
 
 impl Run<'_> {
-    pub(super) async fn clear_text(&self, of: &document::User) -> ClearText {
+    /// Hashes the users' passwords on all cores, and counts each user as progress.
+    pub(super) async fn clear_texts(&self, users: &[document::User]) -> Vec<ClearText> {
+        let (done, _) = self.count.get();
+        let mut texts = Vec::with_capacity(users.len());
+        // Twice the cores, so that a thread which finishes finds the next password waiting.
+        let mut hashing = stream::iter(0..users.len())
+            .map(|at| self.clear_text(&users[at]))
+            .buffered(2 * warren_env::blocking::cores());
+        while let Some(text) = hashing.next().await {
+            if matches!(text.hash, Ok(Some(_))) {
+                self.count.advance_to(done + texts.len() + 1);
+            }
+            texts.push(text);
+        }
+        texts
+    }
+
+    async fn clear_text(&self, of: &document::User) -> ClearText {
         let Some(text) = of.password.as_deref().filter(|text| !text.is_empty()) else {
             return ClearText { hash: Ok(None), opens_protected_user: false };
         };
@@ -34,8 +54,25 @@ impl Run<'_> {
             None => false,
         };
 
-        let password = if given_hash(of).is_some() { Password::None } else { Password::Plain(text) };
-        ClearText { hash: accounts.stored_form(password).await, opens_protected_user }
+        let hash = if given_hash(of).is_some() { Ok(None) } else { self.hash(text).await.map(Some) };
+        ClearText { hash, opens_protected_user }
+    }
+
+    async fn hash(&self, password: &str) -> Result<PasswordHash, rules::Invalid> {
+        self.target.config.passwords.check(password)?;
+        Ok(match self.target.node {
+            Some(_) => self.target.accounts.hash_in(Batch::Import, password).await,
+            // A rehearsal's users are thrown away, so a slow hash would only double the time of the import.
+            None => PasswordHash::compute(HashingAlgorithm::Sha256, password.as_bytes()),
+        })
+    }
+
+    /// The rounds of the PBKDF2 hash that a document gives, if the document or the user's record names them.
+    fn rounds_of(&self, of: &document::User, hash: &[u8]) -> Option<NonZeroU32> {
+        if of.warren_password_rounds == Some(PBKDF2_ROUNDS.get()) && self.target.flags.has(Release::V0_11) {
+            return Some(PBKDF2_ROUNDS);
+        }
+        self.target.metadata.user(&of.name).filter(|known| known.password_hash == hash)?.password_rounds
     }
 
     pub(super) fn user(&self, of: &document::User, text: &ClearText) -> Prepared {
@@ -55,14 +92,14 @@ impl Run<'_> {
                 // A template may still name SHA-256 beside a hash that `hash_password` has made with its default.
                 let is_pbkdf2 = HashingAlgorithm::of_hash(&hash) == Some(HashingAlgorithm::PBKDF2_SHA256);
                 user.hashing_algorithm = if is_pbkdf2 { HashingAlgorithm::PBKDF2_SHA256 } else { algorithm };
+                user.password_rounds = self.rounds_of(of, &hash).filter(|_| is_pbkdf2);
                 user.password_hash = hash;
             }
             (None, Some(hash)) => hash.give_to(&mut user),
             // A document that does not mention the password keeps the user's current one.
             (None, None) => {
                 if let Some(known) = self.target.metadata.user(&of.name).filter(|_| of.password.is_none()) {
-                    user.password_hash.clone_from(&known.password_hash);
-                    user.hashing_algorithm = known.hashing_algorithm;
+                    PasswordHash::of(&known).give_to(&mut user);
                 }
             }
         }
@@ -71,9 +108,12 @@ impl Run<'_> {
         // imported.
         if let Some(known) = self.target.metadata.user(&of.name)
             && self.actor.is_barred_from(&known)
-            && !restates(of, text, &user, &known)
         {
-            return Err(AdminError::UserProtected.into());
+            if !restates(of, text, &user, &known) {
+                return Err(AdminError::UserProtected.into());
+            }
+            // The actor may not change the hash, not even back to what it was before a rehash.
+            PasswordHash::of(&known).give_to(&mut user);
         }
         if let Some(why) = login_obstacle(&user) {
             self.notice(format!("user '{}' cannot log in with a password: {why}", of.name));
@@ -133,7 +173,8 @@ fn given_hash(of: &document::User) -> Option<&str> {
 
 /// Whether `new`, which was made from `of`, has the tags and the password of `known`, as in an export of this cluster.
 fn restates(of: &document::User, text: &ClearText, new: &records::User, known: &records::User) -> bool {
-    let same_hash = (&new.password_hash, new.hashing_algorithm) == (&known.password_hash, known.hashing_algorithm);
+    let same_hash = (&new.password_hash, new.hashing_algorithm) == (&known.password_hash, known.hashing_algorithm)
+        || known.is_rehash_of(new);
     let opens_new = |password: &String| given_hash(of).is_none() || new.verify(password.as_bytes());
     let same_text = text.opens_protected_user && of.password.as_ref().is_some_and(opens_new);
     (same_hash || same_text) && BTreeSet::from_iter(&new.tags) == BTreeSet::from_iter(&known.tags)

@@ -55,13 +55,20 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub struct Count {
     done: AtomicUsize,
+    /// What is shown until `done` has caught up. Hashing is the slow part of a user, and comes before any user is written.
+    anticipated: AtomicUsize,
     total: AtomicUsize,
 }
 
 impl Count {
     /// Objects done, and how many there are.
     pub fn get(&self) -> (usize, usize) {
-        (self.done.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed))
+        let done = self.done.load(Ordering::Relaxed).max(self.anticipated.load(Ordering::Relaxed));
+        (done, self.total.load(Ordering::Relaxed))
+    }
+
+    fn advance_to(&self, objects: usize) {
+        self.anticipated.store(objects, Ordering::Relaxed);
     }
 
     fn add(&self, objects: usize) {
@@ -388,10 +395,7 @@ impl<'a> Run<'a> {
             *self.account.lock() = None;
         }
         // Writes are built without waiting, so what may wait for a thread that hashes comes first.
-        let mut hashed = Vec::with_capacity(users.len());
-        for of in users {
-            hashed.push((of, self.clear_text(of).await));
-        }
+        let hashed: Vec<_> = users.iter().zip(self.clear_texts(users).await).collect();
         self.each(&hashed, |(of, _)| format!("user '{}'", of.name), |(of, text)| self.user(of, text)).await?;
         if redefines_actor {
             *self.account.lock() = self.actor.account(self.target.metadata);

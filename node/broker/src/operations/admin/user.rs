@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use warren_auth::PasswordHash;
+use warren_auth::{Batch, PasswordHash, Rounds};
 use warren_cluster::events::Attributed;
+use warren_cluster::feature_flags::Release;
 use warren_cluster::metadata::WriteError;
 use warren_metastore::records::{HashingAlgorithm, Stored, User};
 use warren_metastore::tree::MetaError;
@@ -31,15 +32,20 @@ pub enum Password<'a> {
 /// Reads salt and hash in base64.
 fn decode(hash: &str) -> Result<PasswordHash, Invalid> {
     let bytes = STANDARD.decode(hash).map_err(|_| Invalid::PasswordHash)?;
-    Ok(PasswordHash { algorithm: HashingAlgorithm::of_hash(&bytes).ok_or(Invalid::PasswordHash)?, bytes })
+    Ok(PasswordHash { algorithm: HashingAlgorithm::of_hash(&bytes).ok_or(Invalid::PasswordHash)?, bytes, rounds: None })
 }
 
 /// `hash` is the [stored form](Accounts::stored_form) of `password`.
 fn set_hash(user: &mut User, password: Password<'_>, hash: Option<&PasswordHash>) {
     match hash {
+        // Keep the recorded rounds if the user is given the hash that it already has.
+        Some(hash) if hash.bytes == user.password_hash && hash.algorithm == user.hashing_algorithm => {}
         Some(hash) => hash.give_to(user),
         None if matches!(password, Password::Unchanged) => {}
-        None => user.password_hash.clear(),
+        None => {
+            user.password_hash.clear();
+            user.password_rounds = None;
+        }
     }
 }
 
@@ -47,11 +53,16 @@ impl Accounts {
     /// Hashes a password as `password_hashing_module` says. It may wait for a thread that hashes.
     #[warren_env::boxed]
     pub async fn hash_password(&self, password: &str) -> PasswordHash {
-        self.passwords.hash(self.config.passwords.hashing, password.as_bytes()).await
+        self.hash_in(Batch::Single, password).await
+    }
+
+    pub(crate) async fn hash_in(&self, batch: Batch, password: &str) -> PasswordHash {
+        let rounds = if self.flags.has(Release::V0_11) { Rounds::Current } else { Rounds::Former };
+        self.passwords.hash(self.config.passwords.hashing, rounds, password.as_bytes(), batch).await
     }
 
     /// Validates a password, and returns what is to be stored of it.
-    pub(crate) async fn stored_form(&self, password: Password<'_>) -> Result<Option<PasswordHash>, Invalid> {
+    async fn stored_form(&self, password: Password<'_>) -> Result<Option<PasswordHash>, Invalid> {
         match password {
             Password::Plain(text) => {
                 self.config.passwords.check(text)?;

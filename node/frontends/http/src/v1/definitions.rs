@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use warren_broker::definitions::export::{PBKDF2_WARNING, has_pbkdf2_hashes};
+use warren_broker::definitions::hash_warnings::HashWarnings;
 use warren_broker::definitions::{Document, ImportOptions};
 use warren_broker::identity;
 use warren_broker::node::QUEUE_TIMEOUT;
@@ -23,6 +23,8 @@ use crate::{ApiError, Audit, Call, Result, Route, no_content, ok};
 
 /// Bytes of the address that an upload redirects to.
 const MAX_REDIRECT: usize = 2048;
+/// Bytes of the names of users in a warning. Proxies refuse a response whose headers exceed a few kilobytes.
+const MAX_WARNED_NAMES: usize = 512;
 const SECTIONS: &[&str] = &[
     "users:array?",
     "vhosts:array?",
@@ -75,8 +77,11 @@ async fn export(call: Call) -> Result {
     if let Some(name) = download {
         response = with_header(response, "content-disposition", &format!("attachment; filename={name}"));
     }
-    if call.optional_param("vhost").is_none() && has_pbkdf2_hashes(&call.broker.metadata().projections().peek()) {
-        response = with_header(response, "warning", &format!("299 - \"{PBKDF2_WARNING}\""));
+    if call.optional_param("vhost").is_none() {
+        for line in HashWarnings::of_cluster(&call.broker.metadata().projections().peek()).lines(MAX_WARNED_NAMES) {
+            let quoted = line.replace('\\', r"\\").replace('"', "\\\"");
+            response = with_header(response, "warning", &format!("299 - \"{quoted}\""));
+        }
     }
     Ok(with_header(response, "etag", &etag))
 }

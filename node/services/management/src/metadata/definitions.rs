@@ -1,6 +1,7 @@
 //! Export and import of definitions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -10,6 +11,7 @@ use warren_broker::definitions::export::{self, ExportError, IMPORTED_HASH};
 use warren_broker::definitions::{Count, Document, ImportError, ImportFailure, ImportPlan, Imported, queue_arguments};
 use warren_broker::events::Attributed;
 use warren_broker::operations::admin::AdminError;
+use warren_env::time::Instant;
 use warren_metastore::records::GlobalParameter;
 
 use crate::plans::Report;
@@ -19,6 +21,9 @@ use crate::{Actor, Cause, Code, Error, Progress, Result};
 
 /// Chunks of an export that are buffered for a slow reader.
 const BUFFERED_CHUNKS: usize = 4;
+
+/// Interval between the log lines of a long import. They are all that a caller over HTTP can see of its progress.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The start of the error for an object that an import stopped at.
 pub const IMPORT_FAILED: &str = "Failed to import definitions: ";
@@ -185,12 +190,17 @@ async fn run(
     let count = Count::default();
     let importing = broker.import_definitions(actor, document, options, &count).by(actor.name());
     tokio::pin!(importing);
+    let mut logged_at = Instant::now();
     loop {
         match tokio::time::timeout(INTERVAL, &mut importing).await {
             Ok(imported) => return imported.map_err(|error| failed(&error, options)),
             Err(_) => {
                 let (done, total) = count.get();
                 progress.report(done, total);
+                if logged_at.elapsed() >= LOG_INTERVAL {
+                    logged_at = Instant::now();
+                    tracing::info!(done, total, "importing definitions");
+                }
             }
         }
     }

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::mirroring::CLASSIC_TUNING;
 use super::normalize::FORMER_ARGUMENTS;
+use super::passwords::is_rehashed;
 use super::transform::OBSOLETE_ARGUMENTS;
 use super::{Definitions, Key, Kind};
 
@@ -60,6 +61,7 @@ fn differing<'a>(kind: Kind, source: &'a Value, target: &'a Value) -> impl Itera
             // Ignore a binding's body: it has only the exact form of its key and arguments, which not every broker
             // exports.
             (Kind::Binding, _) => false,
+            (Kind::User, "password_hash") => !is_rehashed(source, target),
             (Kind::Queue, FORMER_ARGUMENTS) => false,
             (Kind::Queue, "arguments") => without_type(wanted) != without_type(found),
             (Kind::Vhost, "protected_from_deletion") => (*wanted == true) != (*found == true),
@@ -73,4 +75,24 @@ fn without_type(arguments: &Value) -> serde_json::Map<String, Value> {
     let mut arguments = arguments.as_object().cloned().unwrap_or_default();
     arguments.remove("x-queue-type");
     arguments
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    use serde_json::json;
+    use warren_metastore::records::HashingAlgorithm;
+
+    use super::*;
+
+    #[test]
+    fn a_rehash_is_no_difference_but_a_new_password_is() {
+        let user = |salt: u8, key: u8| {
+            let hash = BASE64_STANDARD.encode([&[salt; 16][..], &[key; 32]].concat());
+            json!({"password_hash": hash, "hashing_algorithm": HashingAlgorithm::PBKDF2_SHA256.name()})
+        };
+        let key = Key::of(Kind::User, &json!({"name": "shop"}));
+        assert!(matches(&key, &user(1, 1), &user(1, 2)));
+        assert!(!matches(&key, &user(1, 1), &user(2, 2)));
+    }
 }
