@@ -36,7 +36,7 @@ fn a_running_cluster_switches_to_tls_node_by_node() {
             assert_eq!(publish(&cluster[index]), published);
         }
     }
-    assert_eq!(cluster[0].log().matches("peers without TLS are still accepted").count(), 1);
+    assert_eq!(cluster[0].log().matches("peers without a certificate are still accepted").count(), 1);
     tap.take();
     publish(&cluster[0]);
     cluster[0].ctl_ok(&["add_user", "secret-user", "secret-password"]);

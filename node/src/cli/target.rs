@@ -10,7 +10,7 @@ use serde_json::Value;
 use warren_management::Error;
 use warren_management::wire::{AREA, Reply, Request, Row};
 use warren_net::{TlsConnector, TlsOptions};
-use warren_raft::transport::{CallError, CallReplies, CallTarget, client_call};
+use warren_raft::transport::{CallError, CallReplies, CallTarget, ClientTls, Encryption, client_call};
 
 use super::arguments::Globals;
 use super::error::InputError;
@@ -36,7 +36,7 @@ pub struct Target {
     address: Option<String>,
     /// The secret that was given; without one, each call looks for it, since a node that starts may just have made it.
     secret: Option<String>,
-    tls: Option<TlsConnector>,
+    tls: ClientTls,
 }
 
 /// A reply.
@@ -102,12 +102,20 @@ impl Target {
             (None, None) => environment.value("ERLANG_COOKIE"),
         };
         let address = globals.address.clone();
-        Ok(Target { node, data_dir, address, secret, tls: tls(environment)? })
+        let encryption =
+            if environment.flag("CTL_ALLOW_PLAINTEXT") { Encryption::Preferred } else { Encryption::Required };
+        let tls = ClientTls { certificates: certificates(environment)?, encryption };
+        Ok(Target { node, data_dir, address, secret, tls })
+    }
+
+    /// Reaches a node that cannot encrypt in plain text. A node that has the flag `warren_0.11.0` still refuses that.
+    pub fn allow_plaintext(&mut self) {
+        self.tls.encryption = Encryption::Preferred;
     }
 
     /// A node that has its admin socket in `data_dir`.
     pub fn local(node: NodeName, data_dir: PathBuf) -> Self {
-        Target { node, data_dir, address: None, secret: None, tls: None }
+        Target { node, data_dir, address: None, secret: None, tls: ClientTls::default() }
     }
 
     /// The socket or address to call. A socket is taken only from the node's own directory.
@@ -231,7 +239,7 @@ fn local_cluster_node(name: Option<&str>, data_dir: &Path) -> Option<(NodeName, 
 }
 
 /// The certificates for the peer port, if any `WARREN_CTL_TLS_*` variable is set.
-fn tls(environment: &Environment<'_>) -> Result<Option<TlsConnector>, InputError> {
+fn certificates(environment: &Environment<'_>) -> Result<Option<TlsConnector>, InputError> {
     let mut options: Option<TlsOptions> = None;
     for key in ["cacertfile", "certfile", "keyfile", "password"] {
         if let Some((value, origin)) = environment.get(&format!("CTL_TLS_{}", key.to_uppercase())) {

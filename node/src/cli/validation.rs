@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 use warren_arguments::{self as arguments, Arguments};
 
-use super::commands::{Command, DryRun, Kind};
+use super::commands::{Command, DryRun, Kind, Own};
 use super::error::{InputError, UsageError};
 use super::format::Formatter;
 use super::hidden_input::HiddenInput;
@@ -74,7 +74,11 @@ impl Call {
         }
         check_values(command, &args)?;
 
-        let target = Target::new(&globals, &Environment::new(&environment::process)).map_err(Refused::Data)?;
+        let mut target = Target::new(&globals, &Environment::new(&environment::process)).map_err(Refused::Data)?;
+        // An upgrade or a rollback meets the node in both releases, and carries neither passwords nor messages.
+        if matches!(command.kind, Kind::Own(Own::RollingRestart)) {
+            target.allow_plaintext();
+        }
         let timeout = globals.timeout.or(command.timeout.map(Duration::from_secs)).unwrap_or(FOREVER);
         Ok(Call { tool, command, globals, args, columns, timeout, target })
     }

@@ -130,6 +130,9 @@ impl TlsDraft {
             warnings.push(about("ssl_options", "no effect without a TLS listener; set listeners.ssl.default"));
         }
         if self.peers.is_some() || self.peers_required {
+            if !settings.peer.encryption {
+                warnings.push(about("peer.encryption", "no effect between nodes that have certificates in peer.tls.*"));
+            }
             match PeerTls::new(&self.peers.unwrap_or_default(), node.host(), self.peers_required) {
                 Ok(peers) => settings.tls.peers = Some(peers),
                 Err(error) => problems.push(about("peer.tls", &error.to_string())),

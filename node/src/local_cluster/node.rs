@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use warren_broker::start::StartError;
 use warren_management::wire::{AREA, Request};
-use warren_raft::transport::{CallError, CallTarget, client_call};
+use warren_raft::transport::{CallError, CallTarget, ClientTls, client_call};
 
 use super::{Directory, Error, Layout};
 use crate::process::exit::Exit;
@@ -125,7 +125,7 @@ impl Node {
         let socket = CallTarget::Unix(crate::data_dir::admin_socket::find(&self.node_dir));
         let method = format!("{AREA}check_running");
         let payload = serde_json::to_vec(&request).unwrap_or_default();
-        let reply = match client_call(socket, &[], None, &method, payload, QUERY_TIMEOUT).await {
+        let reply = match client_call(socket, &[], ClientTls::default(), &method, payload, QUERY_TIMEOUT).await {
             Ok(mut replies) => replies.next().await.transpose(),
             Err(error) => Err(error),
         };

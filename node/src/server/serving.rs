@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use tokio::signal::unix::Signal;
+use warren_broker::feature_flags::{Release, has_stored};
 use warren_broker::membership::fence::Fence;
 use warren_broker::start::StartError;
 use warren_broker::{Broker, NodeConfig};
 use warren_management::Transition;
 use warren_proto::ids::NodeId;
-use warren_raft::transport::{Introduction, Suspicion, Transport, TransportConfig};
+use warren_raft::transport::{Encryption, Introduction, Suspicion, Transport, TransportConfig};
 
 use super::listeners::ClientListeners;
 use super::stop::{Signals, drain};
@@ -88,6 +89,11 @@ impl Server {
     ) -> Result<Transition, BootError> {
         state.set_phase("its app is stopped");
         let flags = Arc::clone(&state.blank_flags) as Arc<dyn Introduction>;
+        // The blank flags would allow plain text again. A file that cannot be read must not allow it either.
+        let encryption = match config.peer_encryption {
+            Encryption::Preferred if has_stored(&config.data, Release::V0_11).unwrap_or(true) => Encryption::Required,
+            configured => configured,
+        };
         let transport = Transport::start(TransportConfig {
             me: NodeId::of_name(&config.name),
             name: config.name.clone(),
@@ -97,6 +103,7 @@ impl Server {
             secret: config.secret.clone(),
             previous_secret: config.accepted_previous_secret().cloned(),
             tls: config.peer_tls.clone(),
+            encryption,
             suspicion: Suspicion::default(),
             receive_window: config.budget().receive_window(),
             introduction: Some(Arc::new(Fence::new(flags, &state.identity, &config.data))),

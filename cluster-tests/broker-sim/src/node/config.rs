@@ -114,6 +114,8 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         previous_secret: None,
         accept_previous_secret: false,
         peer_tls: None,
+        // TLS draws random numbers that no seed controls.
+        peer_encryption: warren_raft::transport::Encryption::OnRequest,
         peers: (0..plan.nodes).map(peer).collect(),
         discovery: Discovery::Static,
         cluster_name: None,

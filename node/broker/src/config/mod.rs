@@ -67,8 +67,10 @@ pub struct NodeConfig {
     pub previous_secret: Option<Bytes>,
     /// Whether the previous secret opens links too.
     pub accept_previous_secret: bool,
-    /// Mutual TLS between nodes.
+    /// Certificates for mutual TLS between nodes.
     pub peer_tls: Option<warren_net::PeerTls>,
+    /// How connections without certificates are protected between hosts.
+    pub peer_encryption: warren_raft::transport::Encryption,
     /// The nodes of the cluster as configured, this one included; empty = a cluster of one.
     pub peers: Vec<Peer>,
     /// How the peers were discovered.

@@ -286,11 +286,13 @@ impl Boot {
             secret: config.secret.clone(),
             previous_secret: config.accepted_previous_secret().cloned(),
             tls: config.peer_tls.clone(),
+            encryption: config.peer_encryption,
             suspicion: Suspicion { net_ticktime: config.net_ticktime, ..Suspicion::default() },
             receive_window: budget.receive_window(),
             introduction: Some(Arc::clone(&fence) as Arc<dyn Introduction>),
         };
         let transport = open.map_or_else(|| Transport::start(settings), Ok)?;
+        callers.port_opened();
         flags.set_transport(&transport);
 
         let calls = Arc::new(PeerCalls::new(admin));

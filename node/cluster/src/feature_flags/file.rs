@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use warren_files as fs;
 
+use super::Release;
+
 /// The form that this version writes.
 const FORMAT: u32 = 1;
 /// Largest file that is read.
@@ -35,6 +37,12 @@ pub enum FileError {
     /// Its content is not a list of flags in a known format.
     #[error("{0} cannot be read ({1}); restore it, or delete it to adopt the cluster's flags")]
     Corrupt(String, String),
+}
+
+/// Whether the file in this data directory has the flag of `release`. For a node that has not loaded its flags.
+pub fn has_stored(directory: &Path, release: Release) -> Result<bool, FileError> {
+    let enabled = FlagFile::in_directory(directory).load()?;
+    Ok(enabled.into_iter().flatten().any(|flag| flag.name == release.flag()))
 }
 
 /// Where a node keeps its enabled flags.

@@ -23,6 +23,7 @@ pub mod states;
 mod tests;
 
 pub use controller::{EnableError, Planned, Skipped};
+pub use file::has_stored;
 pub use inventory::{Incompatible, Inventory, check_compatible};
 pub use release::Release;
 pub(crate) use service::lock_for_join;

@@ -44,7 +44,8 @@ const ASK_PAUSE: Duration = Duration::from_secs(30);
 pub struct Callers {
     inner: Arc<dyn Introduction>,
     own: Peer,
-    opened: Instant,
+    /// When the peer port was opened.
+    opened: Mutex<Instant>,
     /// Addresses by name.
     heard: Mutex<BTreeMap<String, String>>,
     /// Addresses by name, from the handshakes that [`follow_addresses`] has not seen yet.
@@ -58,16 +59,22 @@ impl Callers {
         Callers {
             inner,
             own,
-            opened: Instant::now(),
+            opened: Mutex::new(Instant::now()),
             heard: Mutex::default(),
             announced: Mutex::default(),
             has_announcements: Notify::new(),
         }
     }
 
+    /// Starts the time for callers anew. The transport derives its keys before it opens the port, which takes a while.
+    pub fn port_opened(&self) {
+        *self.opened.lock() = Instant::now();
+    }
+
     /// Waits until a running member has had the time to call.
     pub(super) async fn listen(&self) {
-        tokio::time::sleep_until(self.opened + LISTEN_TIME).await;
+        let opened = *self.opened.lock();
+        tokio::time::sleep_until(opened + LISTEN_TIME).await;
     }
 
     /// The callers whose cluster lists this node's name. The other callers are forgotten until they call again.
@@ -127,6 +134,10 @@ impl Introduction for Callers {
             }
         }
         Ok(())
+    }
+
+    fn requires_encryption(&self) -> bool {
+        self.inner.requires_encryption()
     }
 
     fn refused(&self, reason: &str) {
@@ -244,6 +255,7 @@ mod tests {
             secret: Bytes::from_static(b"secret"),
             previous_secret: None,
             tls: None,
+            encryption: Default::default(),
             suspicion: Suspicion::default(),
             receive_window: BASE_WINDOW,
             introduction: None,

@@ -155,6 +155,10 @@ impl Introduction for Fence {
         self.inner.verify_handshake(name, version, payload)
     }
 
+    fn requires_encryption(&self) -> bool {
+        self.inner.requires_encryption()
+    }
+
     fn refused(&self, reason: &str) {
         // Do not pass on a refusal over lineages. A refusal ends this node's boot, which a peer that was left behind
         // must not be able to cause.

@@ -15,7 +15,7 @@ use crate::Socket;
 
 /// One generation of a listener's files.
 pub(super) struct Loaded {
-    config: Arc<ServerConfig>,
+    pub config: Arc<ServerConfig>,
     pub material: Material,
     /// Set where the same files also serve outgoing connections.
     pub connector: Option<TlsConnector>,

@@ -60,6 +60,9 @@ pub enum HandshakeError {
     /// One end rejected the other's certificate or parameters.
     #[error("{}", explained(.0))]
     Rejected(#[from] rustls::Error),
+    /// The server has no key for the client's cluster secret.
+    #[error("wrong cluster secret")]
+    WrongSecret,
     /// The socket failed.
     #[error(transparent)]
     Io(io::Error),

@@ -5,7 +5,6 @@ use rustls::pki_types::UnixTime;
 use super::acceptor::Loaded;
 use super::certificate::server_name;
 use super::files::Material;
-use super::session::expect_tls;
 use super::{HandshakeError, TlsAcceptor, TlsConnector, TlsError, TlsOptions, reload, verifier};
 use crate::Socket;
 
@@ -35,7 +34,7 @@ impl PeerTls {
         Ok(PeerTls { acceptor: TlsAcceptor { loaded, alpn: &[] }, required })
     }
 
-    /// Whether peers without TLS must be refused.
+    /// Whether peers without a certificate must be refused.
     pub fn is_required(&self) -> bool {
         self.required
     }
@@ -43,16 +42,6 @@ impl PeerTls {
     /// The server side.
     pub fn acceptor(&self) -> &TlsAcceptor {
         &self.acceptor
-    }
-
-    /// Runs the handshake if the other end starts one, and otherwise returns the socket as it is.
-    #[warren_env::boxed]
-    pub async fn accept_if_offered(&self, socket: Socket) -> Result<Socket, HandshakeError> {
-        match expect_tls(socket.tcp()).await {
-            Ok(()) => self.acceptor.accept(socket).await,
-            Err(HandshakeError::NotTls) => Ok(socket),
-            Err(error) => Err(error),
-        }
     }
 
     /// Runs the handshake with the node at `host`.

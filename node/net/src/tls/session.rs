@@ -3,7 +3,7 @@
 //! Frontends wait for readiness and allocate only when input is there, which a stream adapter does not allow.
 
 use std::cell::RefCell;
-use std::io::{self, BufRead, IoSlice, Write};
+use std::io::{self, BufRead, IoSlice, Read, Write};
 
 use bytes::{Buf, BufMut, BytesMut};
 use rustls::{Connection, ContentType, ProtocolVersion};
@@ -62,7 +62,10 @@ impl Session {
     #[warren_env::boxed]
     pub async fn handshake(&mut self, tcp: &TcpStream) -> Result<(), HandshakeError> {
         self.flush_all(tcp).await?;
-        expect_tls(tcp).await?;
+        // A server that has read the client's hello already knows the version.
+        if self.connection.protocol_version().is_none() {
+            expect_tls(tcp).await?;
+        }
         while self.connection.is_handshaking() {
             if self.eof {
                 return Err(HandshakeError::Io(io::ErrorKind::UnexpectedEof.into()));
@@ -208,7 +211,13 @@ fn completed(result: io::Result<()>) -> io::Result<bool> {
     }
 }
 
-struct NonBlocking<'a>(&'a TcpStream);
+pub(super) struct NonBlocking<'a>(pub &'a TcpStream);
+
+impl Read for NonBlocking<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.try_read(buffer)
+    }
+}
 
 impl Write for NonBlocking<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

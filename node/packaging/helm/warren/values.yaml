@@ -39,8 +39,9 @@ tls:
   only: false
   # Requires of clients a certificate from the Secret's ca.crt, except for the HTTP API.
   verifyClients: false
-  # A Secret with tls.crt, tls.key and ca.crt, for TLS between nodes. The certificate must allow server and client use,
-  # and name *.NAME-nodes.NAMESPACE. Set it at installation: nodes with and without it refuse each other.
+  # A Secret with tls.crt, tls.key and ca.crt, if the nodes are to encrypt their traffic with certificates instead of the
+  # cluster secret. The certificate must allow server and client use, and name *.NAME-nodes.NAMESPACE. Set it at
+  # installation: nodes with and without it refuse each other.
   peerSecretName: ""
 
 persistence:

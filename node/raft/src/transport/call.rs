@@ -11,13 +11,12 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
-use warren_net::TlsConnector;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{self, CallReply, CallRequest};
 
-use super::dial::{self, ConnectionClosed, DialError, Dialed, Identity};
+use super::dial::{self, ConnectionClosed, DialError, Dialed, Identity, Reach};
 use super::marks::Marker;
-use super::{QUIET_KEEPALIVE, Transport};
+use super::{ClientTls, QUIET_KEEPALIVE, Transport};
 
 /// The code of a call that the other node did not start, because it serves too many at once.
 const BUSY: &str = "busy";
@@ -245,12 +244,13 @@ impl Transport {
             CallTarget::Address(address) => {
                 let open = || inner.resolver.connect(&address);
                 let secrets = inner.secrets.accepted();
-                let dialing = dial::over(open, &address, &secrets, &inner.identity, QUIET_KEEPALIVE);
+                let dialing = dial::over(open, Reach::Direct, &address, &secrets, &inner.identity, QUIET_KEEPALIVE);
                 let dialed = within(deadline, timeout, dialing).await?;
                 return start(dialed, None, method, payload, deadline, timeout).await;
             }
             CallTarget::Unix(_) => {
-                return client_call(target, &inner.secrets.current, None, method, payload, timeout).await;
+                return client_call(target, &inner.secrets.current, ClientTls::default(), method, payload, timeout)
+                    .await;
             }
         };
         inner.note_traffic();
@@ -284,7 +284,7 @@ impl Transport {
 pub async fn client_call(
     target: CallTarget,
     secret: &[u8],
-    tls: Option<TlsConnector>,
+    tls: ClientTls,
     method: &str,
     payload: impl Into<Bytes>,
     timeout: Duration,
@@ -296,7 +296,7 @@ pub async fn client_call(
 async fn dial_and_start(
     target: CallTarget,
     secret: &[u8],
-    tls: Option<TlsConnector>,
+    tls: ClientTls,
     method: &str,
     payload: Bytes,
     timeout: Duration,

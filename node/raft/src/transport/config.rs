@@ -9,7 +9,7 @@ use bytes::Bytes;
 use warren_net::PeerTls;
 use warren_proto::ids::NodeId;
 
-use super::Suspicion;
+use super::{Encryption, Suspicion};
 
 /// A [`TransportConfig::receive_window`] that suffices on a local network. Replies to calls always have this window.
 pub const BASE_WINDOW: u32 = 4 << 20;
@@ -31,8 +31,10 @@ pub struct TransportConfig {
     pub secret: Bytes,
     /// A second secret that opens links in both directions, while the cluster changes from it to `secret`.
     pub previous_secret: Option<Bytes>,
-    /// Mutual TLS on the peer port.
+    /// Certificates for mutual TLS on the peer port.
     pub tls: Option<PeerTls>,
+    /// Applies to the connections that use no certificates.
+    pub encryption: Encryption,
     /// When a silent peer is suspected, and when it is gone.
     pub suspicion: Suspicion,
     /// Bytes that a peer may have on their way to this node on one connection. They take memory here only while a lane
@@ -51,6 +53,11 @@ pub trait Introduction: Send + Sync + fmt::Debug {
     fn handshake_payload(&self) -> Bytes;
     /// Fails if the node that sent this payload cannot be in a cluster with this one.
     fn verify_handshake(&self, name: &str, version: &str, payload: &[u8]) -> Result<(), Incompatibility>;
+    /// Whether every node of the cluster can encrypt, so that plain text between hosts must end. It has to be cheap:
+    /// such a connection asks before each read and write.
+    fn requires_encryption(&self) -> bool {
+        false
+    }
     /// Called when a dial has failed because either end found the other incompatible.
     fn refused(&self, reason: &str);
     /// Called before that if the refusal came from a listener that has proved the secret, with that node's payload.

@@ -18,6 +18,8 @@ use warren_net::Certificate;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{Hello, Nonce};
 
+use super::encryption::Cutoff;
+
 /// How long a connection may stay without having proved that it knows the secret.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 
@@ -53,8 +55,12 @@ pub(crate) enum AuthState {
 pub(crate) struct Connection {
     pub remote: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
-    /// The other end's verified certificate; `None` without TLS.
+    /// The other end's verified certificate; `None` in plain text and with a derived key.
     pub certificate: Option<Arc<Certificate>>,
+    /// Whether it is plain text from another host.
+    pub is_exposed: bool,
+    /// Armed when an exposed connection passes the challenge. Until then the dialer must be able to read a refusal.
+    pub cutoff: Cutoff,
     pub auth: Arc<Mutex<AuthState>>,
 }
 
@@ -89,11 +95,16 @@ impl Accepted {
             Socket::Tcp(_) => (AuthState::Unauthenticated(None), Some(Box::pin(tokio::time::sleep(HANDSHAKE_TIME)))),
             Socket::Unix(_) => (AuthState::Local, None),
         };
-        let (local, certificate) = match &socket {
-            Socket::Tcp(socket) => (Some(socket.local_addr()), socket.peer_certificate().map(Arc::new)),
-            Socket::Unix(_) => (None, None),
+        let (local, certificate, is_exposed) = match &socket {
+            Socket::Tcp(socket) => {
+                let tls = socket.tls_info();
+                let is_exposed = tls.is_none() && !socket.is_loopback();
+                (Some(socket.local_addr()), tls.and_then(|tls| tls.peer_certificate).map(Arc::new), is_exposed)
+            }
+            Socket::Unix(_) => (None, None, false),
         };
-        let connection = Connection { remote, local, certificate, auth: Arc::new(Mutex::new(auth)) };
+        let auth = Arc::new(Mutex::new(auth));
+        let connection = Connection { remote, local, certificate, is_exposed, cutoff: Cutoff::default(), auth };
         Accepted { socket, connection, deadline, _permit: permit }
     }
 }
@@ -109,6 +120,7 @@ impl Connected for Accepted {
 impl AsyncRead for Accepted {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        this.connection.cutoff.check()?;
         if let Some(deadline) = &mut this.deadline {
             if !this.connection.is_unauthenticated() {
                 this.deadline = None;
@@ -125,6 +137,7 @@ impl AsyncRead for Accepted {
 
 impl AsyncWrite for Accepted {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.connection.cutoff.check()?;
         match &mut self.get_mut().socket {
             Socket::Tcp(s) => Pin::new(s).poll_write(cx, buf),
             Socket::Unix(s) => Pin::new(s).poll_write(cx, buf),
@@ -136,6 +149,7 @@ impl AsyncWrite for Accepted {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.connection.cutoff.check()?;
         match &mut self.get_mut().socket {
             Socket::Tcp(s) => Pin::new(s).poll_write_vectored(cx, bufs),
             Socket::Unix(s) => Pin::new(s).poll_write_vectored(cx, bufs),

@@ -11,12 +11,13 @@ use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
+use warren_net::Socket;
 use warren_net::tcp::{self, TcpStream};
-use warren_net::{Socket, TlsConnector};
 use warren_proto::peer::{ChallengeReply, ChallengeRequest, Hello, Nonce, challenge_reply, challenge_request};
 
+use super::encryption::{self, ClientTls, Cutoff, DialedSocket, Encryption};
 use super::secret::{self, NONCE_LEN, Side};
-use super::tls::DialTls;
+use super::tls::{self, DialTls, KeyOutcome};
 use super::wire::peer_client::PeerClient;
 use super::{
     BASE_WINDOW, Incompatibility, Introduction, KEEPALIVE_TIMEOUT, MAX_MESSAGE, MIN_PROTOCOL, PROTOCOL, QUIET_KEEPALIVE,
@@ -43,17 +44,23 @@ pub(crate) struct Identity {
     pub start: u64,
     pub introduction: Option<Arc<dyn Introduction>>,
     pub tls: Option<DialTls>,
+    pub encryption: Encryption,
 }
 
 impl Identity {
     /// A command-line client.
-    pub(crate) fn client(tls: Option<TlsConnector>) -> Self {
-        Identity { name: String::new(), incarnation: 0, start: 0, introduction: None, tls: tls.map(DialTls::Client) }
+    pub(crate) fn client(ClientTls { certificates, encryption }: ClientTls) -> Self {
+        let tls = certificates.map(DialTls::Client);
+        Identity { name: String::new(), incarnation: 0, start: 0, introduction: None, tls, encryption }
+    }
+
+    pub(super) fn is_client(&self) -> bool {
+        self.name.is_empty()
     }
 
     /// How long to wait for a step of the handshake, for which a node would wait `of_node`.
     fn handshake_time(&self, of_node: Duration) -> Duration {
-        if self.name.is_empty() { CLIENT_HANDSHAKE_TIME } else { of_node }
+        if self.is_client() { CLIENT_HANDSHAKE_TIME } else { of_node }
     }
 
     /// The product version and the handshake payload.
@@ -84,6 +91,39 @@ pub(crate) enum DialError {
     Refused(String),
 }
 
+/// Why the challenge was not passed.
+enum ChallengeError {
+    /// The listener has refused plain text.
+    EncryptionRequired,
+    Failed(DialError),
+}
+
+impl From<DialError> for ChallengeError {
+    fn from(error: DialError) -> Self {
+        ChallengeError::Failed(error)
+    }
+}
+
+impl From<ChallengeError> for DialError {
+    fn from(error: ChallengeError) -> Self {
+        match error {
+            ChallengeError::EncryptionRequired => DialError::Unreachable(
+                "the listener requires encryption, but the TLS handshake did not reach it".into(),
+            ),
+            ChallengeError::Failed(error) => error,
+        }
+    }
+}
+
+/// Where a stream leads beyond the address to which it is connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// The stream ends on the host to which it is connected.
+    Direct,
+    /// A relay passes it on to a host that may be another.
+    Onward,
+}
+
 /// A connection that is ready for requests.
 #[derive(Clone)]
 pub(crate) struct Dialed {
@@ -112,7 +152,11 @@ async fn connect(uri: String, keepalive: Duration) -> Result<PeerClient<Channel>
 }
 
 /// Runs HTTP/2 over an open socket. The channel cannot reconnect: a new connection must pass the challenge again.
-async fn connect_over(socket: Socket, uri: String, keepalive: Duration) -> Result<PeerClient<Channel>, DialError> {
+async fn connect_over(
+    socket: DialedSocket,
+    uri: String,
+    keepalive: Duration,
+) -> Result<PeerClient<Channel>, DialError> {
     let mut socket = Some(TokioIo::new(socket));
     let once = tower::service_fn(move |_| std::future::ready(socket.take().ok_or(ConnectionClosed)));
     endpoint(uri, keepalive)?.connect_with_connector(once).await.map(client).map_err(|e| not_connected(&e))
@@ -161,54 +205,105 @@ pub(super) async fn connect_any(addresses: Vec<SocketAddr>) -> Result<TcpStream,
 
 /// `host:port`, with the challenge passed both ways.
 pub(crate) async fn tcp(address: &str, secret: &[u8], me: &Identity, keepalive: Duration) -> Result<Dialed, DialError> {
-    over(|| connect_tcp(address), address, &[secret], me, keepalive).await
+    over(|| connect_tcp(address), Reach::Direct, address, &[secret], me, keepalive).await
 }
 
-/// [`tcp`] over a stream that `open` makes, which may lead through a relay. It is called a second time if the listener
-/// turns out to have no TLS. The `secrets` are tried in order.
+/// [`tcp`] over a stream that `open` makes, which may lead through a relay. It is called again whenever the listener
+/// turns down a kind of protection: certificates, a derived key, or none. The `secrets` are tried in order.
 pub(super) async fn over<F: Future<Output = Result<TcpStream, DialError>>>(
     open: impl Fn() -> F,
+    reach: Reach,
     address: &str,
     secrets: &[&[u8]],
     me: &Identity,
     keepalive: Duration,
 ) -> Result<Dialed, DialError> {
-    let socket = |stream: TcpStream| Socket::new(stream).map_err(|e| not_connected(&e));
-    let secured = match &me.tls {
-        Some(tls) => {
-            Box::pin(tls.secure(socket(open().await?)?, address, me.handshake_time(TLS_HANDSHAKE_TIME))).await?
-        }
-        None => None,
-    };
-    let tls = secured.is_some();
-    let socket = match secured {
-        Some(secured) => secured,
-        None => socket(open().await?)?,
-    };
+    let open = || async { Socket::new(open().await?).map_err(|e| not_connected(&e)) };
+    let tls_time = me.handshake_time(TLS_HANDSHAKE_TIME);
+    let attempt = Attempt { address, me, keepalive, reach };
 
-    let mut client = connect_over(socket, format!("http://{address}"), keepalive).await?;
-    let mut handshake = Ok(Err(DialError::AuthenticationFailed("there is no secret".into())));
-    for secret in secrets {
-        // Try each secret on the same connection. A wrong proof uses up its challenge, but the connection stays open.
-        handshake = timeout(me.handshake_time(HANDSHAKE_TIME), challenge(&mut client, secret, me)).await;
-        if !matches!(handshake, Ok(Err(DialError::AuthenticationFailed(_)))) {
-            break;
-        }
-    }
-
-    if let Ok(Err(DialError::AuthenticationFailed(reason))) = &mut handshake
-        && let Some(hint) = secrets.iter().find_map(|own| secret::stray_character(own))
+    if let Some(tls) = &me.tls
+        && let Some(socket) = Box::pin(tls.secure(open().await?, address, tls_time)).await?
     {
-        *reason = format!("{reason}; {hint}");
+        return Ok(attempt.authenticate(socket, secrets).await?);
     }
-    if let (Ok(Err(DialError::Incompatible(reason))), Some(introduction)) = (&handshake, &me.introduction) {
-        introduction.refused(reason);
+
+    let mut unused = Some(open().await?);
+    if let Some(socket) = unused.take_if(|socket| me.encryption == Encryption::OnRequest || attempt.is_local(socket)) {
+        match attempt.authenticate(socket, secrets).await {
+            Err(ChallengeError::EncryptionRequired) => {}
+            outcome => return Ok(outcome?),
+        }
     }
-    let listener = handshake.map_err(|_| DialError::Unreachable("no reply to the challenge".into()))??;
-    Ok(Dialed { client, listener: Some(listener), tls })
+
+    for secret in secrets {
+        let socket = match unused.take() {
+            Some(socket) => socket,
+            None => open().await?,
+        };
+        match Box::pin(tls::offer_key(socket, secret, me, tls_time)).await? {
+            KeyOutcome::Accepted(socket) => return Ok(attempt.authenticate(socket, &[secret]).await?),
+            KeyOutcome::WrongSecret => {}
+            KeyOutcome::Unsupported(error) if me.requires_encryption() => return Err(error),
+            KeyOutcome::Unsupported(_) => return Ok(attempt.authenticate(open().await?, secrets).await?),
+        }
+    }
+    Err(authentication_failed("wrong cluster secret", secrets))
 }
 
-async fn challenge(client: &mut PeerClient<Channel>, secret: &[u8], me: &Identity) -> Result<Nonce, DialError> {
+/// What the connections of one dial have in common.
+struct Attempt<'a> {
+    address: &'a str,
+    me: &'a Identity,
+    keepalive: Duration,
+    reach: Reach,
+}
+
+impl Attempt<'_> {
+    /// Whether the socket's bytes stay on this host.
+    fn is_local(&self, socket: &Socket) -> bool {
+        socket.is_loopback() && self.reach == Reach::Direct
+    }
+
+    /// Starts HTTP/2 on the socket, and passes the challenge with one of the secrets.
+    async fn authenticate(&self, socket: Socket, secrets: &[&[u8]]) -> Result<Dialed, ChallengeError> {
+        let Attempt { address, me, keepalive, .. } = *self;
+        let tls = socket.tls_info().is_some();
+        let cutoff = Cutoff::default();
+        if !tls && !self.is_local(&socket) {
+            cutoff.arm(me);
+        }
+        let mut client = connect_over(DialedSocket { socket, cutoff }, format!("http://{address}"), keepalive).await?;
+
+        let mut refusal = "there is no secret".to_owned();
+        for secret in secrets {
+            // Try each secret on the same connection. A wrong proof uses up its challenge, but the connection stays open.
+            let handshake = timeout(me.handshake_time(HANDSHAKE_TIME), challenge(&mut client, secret, me)).await;
+            match handshake.map_err(|_| DialError::Unreachable("no reply to the challenge".into()))? {
+                Ok(listener) => return Ok(Dialed { client, listener: Some(listener), tls }),
+                Err(ChallengeError::Failed(DialError::AuthenticationFailed(reason))) => refusal = reason,
+                Err(error) => {
+                    if let (ChallengeError::Failed(DialError::Incompatible(reason)), Some(own)) =
+                        (&error, &me.introduction)
+                    {
+                        own.refused(reason);
+                    }
+                    return Err(error);
+                }
+            }
+        }
+        Err(authentication_failed(&refusal, secrets).into())
+    }
+}
+
+fn authentication_failed(reason: &str, secrets: &[&[u8]]) -> DialError {
+    DialError::AuthenticationFailed(match secrets.iter().find_map(|own| secret::stray_character(own)) {
+        Some(hint) => format!("{reason}; {hint}"),
+        None => reason.to_owned(),
+    })
+}
+
+async fn challenge(client: &mut PeerClient<Channel>, secret: &[u8], me: &Identity) -> Result<Nonce, ChallengeError> {
     let (version, introduction) = me.introduce();
     let hello = Hello {
         protocol: PROTOCOL,
@@ -223,13 +318,13 @@ async fn challenge(client: &mut PeerClient<Channel>, secret: &[u8], me: &Identit
     let reply = client.challenge(ChallengeRequest { step: Some(step) }).await.map_err(refused)?.into_inner();
 
     let ChallengeReply { step: Some(challenge_reply::Step::Nonce(nonce)) } = reply else {
-        return Err(DialError::Unreachable("the listener did not reply to the challenge".into()));
+        return Err(DialError::Unreachable("the listener did not reply to the challenge".into()).into());
     };
     if nonce.nonce.len() != NONCE_LEN {
-        return Err(DialError::AuthenticationFailed("the listener's challenge has the wrong length".into()));
+        return Err(DialError::AuthenticationFailed("the listener's challenge has the wrong length".into()).into());
     }
     if nonce.protocol < MIN_PROTOCOL {
-        return Err(DialError::Unreachable(format!("peer protocol {} is too old", nonce.protocol)));
+        return Err(DialError::Unreachable(format!("peer protocol {} is too old", nonce.protocol)).into());
     }
 
     // The dialer proves first. The listener's payload is trusted only after its own proof.
@@ -248,14 +343,18 @@ async fn challenge(client: &mut PeerClient<Channel>, secret: &[u8], me: &Identit
                 .map_err(|error| DialError::Incompatible(error.to_string()))?;
             Ok(nonce)
         }
-        _ => Err(DialError::AuthenticationFailed("the listener does not know the cluster's secret".into())),
+        _ => Err(DialError::AuthenticationFailed("the listener does not know the cluster's secret".into()).into()),
     }
 }
 
-fn refused(status: Status) -> DialError {
+fn refused(status: Status) -> ChallengeError {
+    let reason = status.message().to_owned();
     match status.code() {
-        Code::Unauthenticated => DialError::AuthenticationFailed(status.message().to_owned()),
-        Code::OutOfRange => DialError::Incompatible(status.message().to_owned()),
-        _ => DialError::Unreachable(status.message().to_owned()),
+        Code::Unauthenticated if status.metadata().contains_key(encryption::HEADER) => {
+            ChallengeError::EncryptionRequired
+        }
+        Code::Unauthenticated => DialError::AuthenticationFailed(reason).into(),
+        Code::OutOfRange => DialError::Incompatible(reason).into(),
+        _ => DialError::Unreachable(reason).into(),
     }
 }

@@ -11,10 +11,12 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, info, warn};
 use warren_env::time::Instant;
+use warren_net::is_local_host;
+use warren_net::tcp::Address as _;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{Beat, BeatPace, Frame, LaneReceipt, frame};
 
-use super::dial::{self, DialError, Dialed};
+use super::dial::{self, DialError, Dialed, Reach};
 use super::fragment;
 use super::lane::{Lane, OnBreak, Outbox};
 use super::liveness::{Detector, PeerStatus};
@@ -118,7 +120,10 @@ impl RemotePeer {
                 None => inner.resolver.connect(&self.address).await,
             }
         };
-        let dialed = dial::over(open, &self.address, &inner.secrets.accepted(), &inner.identity, keepalive).await?;
+        let is_on_loopback = || self.address.as_str().host_and_port().is_some_and(|(host, _)| is_local_host(&host));
+        let reach = if relay.is_some() && !is_on_loopback() { Reach::Onward } else { Reach::Direct };
+        let secrets = inner.secrets.accepted();
+        let dialed = dial::over(open, reach, &self.address, &secrets, &inner.identity, keepalive).await?;
         match &dialed.listener {
             Some(listener) if listener.name != self.name => {
                 Err(DialError::Unreachable(format!("found node {} at the address of {}", listener.name, self.name)))

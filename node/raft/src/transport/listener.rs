@@ -26,6 +26,7 @@ use warren_proto::peer::{
 
 use super::call::{CallHandler, Caller, IncomingCall, Replies};
 use super::connection::{AuthState, Connection, PeerIdentity};
+use super::encryption;
 use super::fragment::{self, Malformed, Reassembly};
 use super::lane::Lane;
 use super::liveness::ProcessId;
@@ -164,6 +165,7 @@ impl PeerService {
             return Err(Status::failed_precondition(format!("peer protocol {} is too old", hello.protocol)));
         }
         self.check_certificate(connection, &hello.name)?;
+        self.check_encryption(connection, &hello)?;
 
         let me = &self.inner.identity;
         let (version, introduction) = me.introduce();
@@ -201,6 +203,19 @@ impl PeerService {
             warn!(peer = name, remote = %connection.remote(), reason, "authentication failed");
         }
         Err(Status::unauthenticated(reason))
+    }
+
+    /// Refuses plain text from another host once encryption is required.
+    fn check_encryption(&self, connection: &Connection, hello: &Hello) -> Result<(), Status> {
+        if !connection.is_exposed || !self.inner.identity.requires_encryption() {
+            return Ok(());
+        }
+        if self.inner.may_log_refusal() {
+            let remote = connection.remote();
+            let reason = encryption::REFUSAL;
+            warn!(peer = %hello.name, version = %hello.version, %remote, reason, "plain text refused on the peer port");
+        }
+        Err(encryption::refusal())
     }
 
     fn proof(&self, connection: &Connection, proof: &[u8]) -> Result<Bytes, Status> {
@@ -242,6 +257,9 @@ impl PeerService {
             return Err(proved(Status::out_of_range(reason.to_string())));
         }
 
+        if connection.is_exposed {
+            connection.cutoff.arm(&self.inner.identity);
+        }
         *auth = if hello.name.is_empty() {
             AuthState::Client
         } else {

@@ -6,7 +6,8 @@
 //! [retained](Transport::send_retained) frames are sent again.
 //!
 //! Every connection starts with a challenge (see `secret.rs`); until it is passed the listener serves nothing else.
-//! With [`TransportConfig::tls`] the challenge runs inside mutual TLS.
+//! Between hosts the challenge runs inside mutual TLS, with the certificates of [`TransportConfig::tls`] or with a key
+//! that is derived from the secret (see `encryption.rs`).
 //!
 //! A peer that cannot be dialled is reached through other nodes (see `relay.rs`), so every node that is connected to
 //! the cluster at all talks to every other.
@@ -17,6 +18,7 @@ mod connection;
 mod dial;
 mod dialer;
 mod duplicate;
+mod encryption;
 mod fragment;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -44,6 +46,8 @@ mod tls;
 mod traffic;
 pub(crate) mod wire;
 
+#[cfg(all(test, feature = "simulation"))]
+mod encryption_tests;
 #[cfg(test)]
 mod relay_tests;
 #[cfg(all(test, feature = "simulation"))]
@@ -70,6 +74,7 @@ use warren_proto::peer::Frame;
 
 pub use call::{CallError, CallHandler, CallReplies, CallTarget, Caller, IncomingCall, Replies, client_call};
 pub use config::{BASE_WINDOW, Incompatibility, Introduction, TransportConfig};
+pub use encryption::{ClientTls, Encryption};
 pub use lane::Lane;
 pub use liveness::{BEAT_INTERVAL, PeerStatus, Suspicion};
 pub use marks::{Marks, SentMarks};
@@ -219,6 +224,7 @@ impl Transport {
             unix_socket: config.unix_socket.filter(|_| !warren_env::simulation::is_active()),
             ..config
         };
+        tls::derive_keys(&config);
         let threads = Threads::start().map_err(TransportError::Thread)?;
         let listeners = serve::Listeners::bind(config.listen, threads.first(), config.unix_socket.as_deref())?;
 
@@ -232,6 +238,7 @@ impl Transport {
                 start: u64::from_le_bytes(start),
                 introduction: config.introduction,
                 tls: config.tls.clone().map(tls::DialTls::Node),
+                encryption: config.encryption,
             },
             secrets: secret::Secrets::new(config.secret, config.previous_secret),
             tls: config.tls,

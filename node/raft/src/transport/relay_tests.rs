@@ -113,7 +113,7 @@ async fn nothing_is_relayed_without_a_ticket_and_only_nodes_get_one() {
     assert!(forged.read_u8().await.is_err(), "it is closed without a reply");
 
     let address = mesh.addresses[0].to_string();
-    let client = Identity::client(None);
+    let client = Identity::client(ClientTls::default());
     let mut dialed = dial::tcp(&address, b"the secret", &client, QUIET_KEEPALIVE).await.unwrap();
     let refusal = dialed.client.relay(RelayRequest { target: mesh.nodes[1].me().0, visited: Vec::new() }).await;
     assert_eq!(refusal.unwrap_err().code(), tonic::Code::PermissionDenied);

@@ -21,13 +21,15 @@ use super::connection::{Accepted, Socket};
 use super::dial::CLIENT_HANDSHAKE_TIME;
 use super::listener::Gate;
 use super::relay::PREAMBLE;
-use super::{Inner, KEEPALIVE_TIMEOUT, MAX_CONNECTIONS, QUIET_KEEPALIVE, TransportError};
+use super::{Inner, KEEPALIVE_TIMEOUT, MAX_CONNECTIONS, QUIET_KEEPALIVE, TransportError, secret};
 
 /// The largest HTTP/2 frame. Each costs a write, but gRPC copies the first one of a message twice, because it grows its
 /// buffer only after it has read the length.
 const HTTP2_FRAME: u32 = 256 << 10;
 /// Requests at once on one connection.
 const STREAMS: u32 = 256;
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 22;
 /// After a failed accept (no more descriptors), so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -99,7 +101,7 @@ impl Listeners {
     }
 }
 
-/// Runs the TLS handshake, if both ends have TLS. Where it is required, a plaintext dialer is told so by the challenge.
+/// Runs the TLS handshake if the dialer begins one. Where TLS is required, the challenge says so to any other dialer.
 /// A connection that is to be relayed is served here, and is none of this node's own.
 async fn establish(inner: Arc<Inner>, Handoff { socket, remote, permit }: Handoff) -> Option<Accepted> {
     let stream = tcp::attach(socket).ok()?;
@@ -114,10 +116,16 @@ async fn establish(inner: Arc<Inner>, Handoff { socket, remote, permit }: Handof
     }
 
     let mut socket = warren_net::Socket::new(stream).ok()?;
-    if let Some(tls) = &inner.tls {
-        socket = match tokio::time::timeout(CLIENT_HANDSHAKE_TIME, tls.accept_if_offered(socket)).await.ok()? {
+    if first[0] == TLS_HANDSHAKE {
+        socket = match tokio::time::timeout(CLIENT_HANDSHAKE_TIME, Box::pin(inner.accept_tls(socket))).await.ok()? {
             Ok(socket) => socket,
-            Err(HandshakeError::Closed) => return None,
+            Err(HandshakeError::WrongSecret) => {
+                if inner.may_log_refusal() {
+                    let hint = secret::stray_character(&inner.secrets.current);
+                    warn!(%remote, hint, "authentication failed: wrong cluster secret");
+                }
+                return None;
+            }
             Err(error) => {
                 if inner.may_log_refusal() {
                     warn!(%remote, %error, "TLS handshake failed on the peer port");

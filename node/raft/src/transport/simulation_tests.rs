@@ -11,38 +11,52 @@ use super::tests::{config, frame, number};
 use super::*;
 
 const STEP: Duration = Duration::from_millis(1);
-const PORT: u16 = 25672;
+pub(super) const PORT: u16 = 25672;
 /// Steps after which a test gives up.
 const MAX_STEPS: usize = 60_000;
 
-struct Node {
-    ip: IpAddr,
-    transport: Transport,
+pub(super) struct Node {
+    pub ip: IpAddr,
+    pub transport: Transport,
     received: Arc<Mutex<Vec<u64>>>,
     host: Arc<Host>,
-    runtime: Runtime,
+    pub runtime: Runtime,
 }
 
 impl Node {
+    /// Starts a node that dials `peer`. It does not encrypt, because TLS draws random numbers that no seed controls.
     fn start(network: &Network, name: &str, last_byte: u8, peer: &str) -> Self {
+        let node = Node::configured(network, name, last_byte, |config| config.encryption = Encryption::OnRequest);
+        let peer_name = format!("node@{peer}");
+        node.run(async { node.transport.set_peer(NodeId::of_name(&peer_name), &peer_name, &format!("{peer}:{PORT}")) });
+        node
+    }
+
+    /// Starts a node without peers.
+    pub(super) fn configured(
+        network: &Network,
+        name: &str,
+        last_byte: u8,
+        change: impl FnOnce(&mut TransportConfig),
+    ) -> Self {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let _in_runtime = runtime.enter();
         let host = Host::new(last_byte.into());
         let ip = IpAddr::from([192, 0, 2, last_byte]);
         let _entered = host.enter();
         network.attach(&host, name, ip);
-        let transport = Transport::start(config(&format!("node@{name}"), (ip, PORT).into())).unwrap();
+        let mut config = config(&format!("node@{name}"), (ip, PORT).into());
+        change(&mut config);
+        let transport = Transport::start(config).unwrap();
         let received = Arc::new(Mutex::new(Vec::new()));
         for lane in Lane::ALL {
             let numbers = received.clone();
             transport.on_frame(lane, Arc::new(move |_, frame| numbers.lock().push(number(&frame))));
         }
-        let peer_name = format!("node@{peer}");
-        transport.set_peer(NodeId::of_name(&peer_name), &peer_name, &format!("{peer}:{PORT}"));
         Node { ip, transport, received, host, runtime }
     }
 
-    fn run<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(super) fn run<T>(&self, work: impl Future<Output = T>) -> T {
         let _entered = self.host.enter();
         self.runtime.block_on(work)
     }
@@ -53,7 +67,7 @@ impl Node {
 }
 
 /// Advances the nodes and the network in step until `done`.
-fn run_until(network: &Network, nodes: &[&Node], done: impl Fn() -> bool) {
+pub(super) fn run_until(network: &Network, nodes: &[&Node], done: impl Fn() -> bool) {
     for _ in 0..MAX_STEPS {
         if done() {
             return;

@@ -34,6 +34,7 @@ pub(super) fn config(name: &str, listen: SocketAddr) -> TransportConfig {
         secret: Bytes::from_static(b"the secret"),
         previous_secret: None,
         tls: None,
+        encryption: Encryption::Preferred,
         suspicion: Suspicion::default(),
         receive_window: super::BASE_WINDOW,
         introduction: None,
@@ -189,9 +190,15 @@ async fn a_wrong_secret_gets_nothing_but_the_challenge() {
     let b = Transport::start(wrong).unwrap();
     b.set_peer(a.me(), A, &addr_a.to_string());
     a.set_peer(b.me(), B, &addr_b.to_string());
-    let refused =
-        client_call(CallTarget::Address(addr_a.to_string()), b"another secret", None, "echo", Bytes::new(), NEVER)
-            .await;
+    let refused = client_call(
+        CallTarget::Address(addr_a.to_string()),
+        b"another secret",
+        ClientTls::default(),
+        "echo",
+        Bytes::new(),
+        NEVER,
+    )
+    .await;
     assert!(matches!(refused, Err(CallError::AuthenticationFailed(_))));
     let refused = b.call(CallTarget::Node(a.me()), "echo", Bytes::new(), NEVER).await;
     assert!(matches!(refused, Err(CallError::AuthenticationFailed(_))));
@@ -338,10 +345,12 @@ async fn a_call_streams_its_replies_and_knows_its_caller() {
 
     let who = b.call(CallTarget::Node(a.me()), "who", Bytes::new(), NEVER).await.unwrap().one().await.unwrap();
     assert!(String::from_utf8_lossy(&who).contains(B));
-    let who = client_call(CallTarget::Unix(socket.clone()), b"", None, "who", Bytes::new(), NEVER).await.unwrap();
+    let who = client_call(CallTarget::Unix(socket.clone()), b"", ClientTls::default(), "who", Bytes::new(), NEVER)
+        .await
+        .unwrap();
     assert_eq!(who.one().await.unwrap(), "Local");
     let address = CallTarget::Address(addr_a.to_string());
-    let who = client_call(address, b"the secret", None, "who", Bytes::new(), NEVER).await.unwrap();
+    let who = client_call(address, b"the secret", ClientTls::default(), "who", Bytes::new(), NEVER).await.unwrap();
     assert_eq!(who.one().await.unwrap(), "Client");
 
     let unknown = b.call(CallTarget::Node(a.me()), "nope", Bytes::new(), NEVER).await.unwrap().collect().await;
@@ -462,7 +471,7 @@ async fn nodes_that_do_not_go_together_refuse_each_other_with_the_reason() {
     assert!(!one.is_up(other.me()) && !other.is_up(one.me()) && !one.is_up(silent.me()));
     // A command line is no node.
     let target = CallTarget::Address(one_at.clone());
-    let asked = client_call(target, b"the secret", None, "x", Bytes::new(), NEVER).await;
+    let asked = client_call(target, b"the secret", ClientTls::default(), "x", Bytes::new(), NEVER).await;
     assert!(!matches!(&asked, Err(CallError::Failed { code, .. }) if code == "incompatible_words"));
     for (transport, ..) in nodes {
         transport.shutdown().await;

@@ -219,7 +219,7 @@ impl<'a> Bitnami<'a> {
     pub(super) fn join(&self, settings: &mut Settings, node: &NodeName, findings: &mut Findings) {
         let Some((name, origin)) = self.seed() else { return };
         if let Some((_, origin)) = self.get("SSL_CERTFILE").filter(|_| settings.tls.peers.is_none()) {
-            let text = "does not encrypt the links between nodes, as it does in Bitnami's image: set peer.tls.*";
+            let text = "does not authenticate the links between nodes, as it does in Bitnami's image: set peer.tls.*";
             findings.first_boot.push(Problem::new(origin, text));
         }
 

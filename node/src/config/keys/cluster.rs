@@ -33,6 +33,13 @@ pub(super) const FORMATION: &[Key] = &[
     )
     .boolean(|s| &mut s.peer.accept_previous_secret)
     .shown_parsed(),
+    key(
+        "peer.encryption",
+        "true",
+        "whether nodes without certificates [encrypt their traffic](../guides/security.md#tls-between-nodes) to other hosts",
+    )
+    .boolean(|s| &mut s.peer.encryption)
+    .shown_parsed(),
     key("cluster_name", "", "a new cluster's name; by default its first node's, with a random suffix")
         .parsed(|d, _, v| set(&mut d.settings.cluster.name, Ok(Some(v.to_owned()))))
         .shown(|s| json!(s.cluster.name)),

@@ -140,6 +140,10 @@ impl Introduction for FeatureFlags {
         checked.map_err(|why| Incompatibility { code: why.word(), reason: why.reason() })
     }
 
+    fn requires_encryption(&self) -> bool {
+        self.has(Release::V0_11)
+    }
+
     fn refused(&self, reason: &str) {
         *self.refused.lock() = Some(reason.to_owned());
     }

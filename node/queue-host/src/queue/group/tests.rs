@@ -96,6 +96,7 @@ impl Fixture {
             secret: Bytes::from_static(b"secret"),
             previous_secret: None,
             tls: None,
+            encryption: Default::default(),
             suspicion: Suspicion::default(),
             receive_window: warren_raft::transport::BASE_WINDOW,
             introduction: None,
