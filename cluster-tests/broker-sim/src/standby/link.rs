@@ -60,7 +60,7 @@ impl Dialer for Addresses {
 }
 
 pub fn urls(site: usize, nodes: usize) -> Vec<String> {
-    HOSTS[..nodes].iter().map(|host| format!("http://guest:guest@{host}.{}.invalid:15672", SITES[site])).collect()
+    HOSTS[..nodes].iter().map(|host| format!("https://guest:guest@{host}.{}.invalid:15671", SITES[site])).collect()
 }
 
 /// Starts a node's standby service, if the run has two clusters.

@@ -22,6 +22,11 @@ pub enum Error {
     InvalidUrl,
     #[error("the URL's option '{key}' has no effect: {reason}")]
     IneffectiveOption { key: String, reason: &'static str },
+    #[error(
+        "{address} would get passwords and messages in plain text: use https, or on a private network end the URL with \
+         ?allow_plaintext=true"
+    )]
+    Plaintext { address: String },
     #[error("invalid TLS options in the URL: {0}")]
     Tls(#[from] TlsError),
     #[error("the stored URL cannot be decrypted with this cluster secret: run `warren standby follow` again")]
@@ -81,6 +86,11 @@ pub enum Error {
     Overtaken,
     #[error("this node has no management listener like the primary's: give this cluster's URL with --own-url")]
     NoOwnUrl,
+    #[error(
+        "the primary would follow this cluster at {address} in plain text: give --own-url an https URL, or on a private \
+         network one that ends with ?allow_plaintext=true"
+    )]
+    PlaintextWayBack { address: String },
     #[error("it could not follow this cluster afterwards; give this cluster's URL with --own-url ({0})")]
     NoWayBack(Box<Error>),
     #[error(
@@ -143,6 +153,7 @@ impl From<Error> for warren_management::Error {
             Error::Broker(cause) => return cause.into(),
             Error::Denied(cause) => return cause.into(),
             Error::InvalidUrl | Error::IneffectiveOption { .. } | Error::Tls(_) => Code::Invalid,
+            Error::Plaintext { .. } | Error::PlaintextWayBack { .. } => Code::Invalid,
             Error::Behind | Error::SwitchoverTimeout | Error::PromotionPending { .. } => Code::Timeout,
             Error::Record(_) | Error::Encrypt(_) => Code::Internal,
             _ => Code::Unavailable,

@@ -34,7 +34,9 @@ pub struct Follow {
 pub async fn follow(broker: &Broker, actor: &Actor, wanted: Follow) -> Result<Vec<String>> {
     actor.require_administrator()?;
     state::check_supported(broker)?;
-    let urls = Urls::parse(&wanted.urls)?;
+    // An address that this cluster follows already needs no new consent to plain text.
+    let followed = state::read(broker)?.addresses;
+    let urls = Urls::admit(&wanted.urls, |address| followed.contains(address))?;
 
     let primary = Remote::new(broker, &urls, None)?.describe().await?;
     if primary.cluster == broker.cluster().id {
@@ -62,7 +64,7 @@ pub async fn follow(broker: &Broker, actor: &Actor, wanted: Follow) -> Result<Ve
     .await?;
 
     tracing::info!(%actor, primary = ?urls.addresses(), vhosts = ?wanted.vhosts, discard = wanted.discard, "following a primary");
-    let mut warnings = if urls.use_tls() { Vec::new() } else { vec![NO_TLS.to_owned()] };
+    let mut warnings = if urls.are_exposed() { vec![NO_TLS.to_owned()] } else { Vec::new() };
     warnings.extend(enumerate(&primary.own_users).map(|users| {
         format!(
             "the primary had these users of its own as a standby, and they are copied only if created anew: {users}"

@@ -85,7 +85,12 @@ pub async fn promote_planned(
     }
 
     // Run these checks first, so that a refusal comes before any client is disconnected.
-    let own_urls = Urls::parse(&own_urls)?;
+    // A link that is in plain text already may stay so when its direction is reversed.
+    let is_exposed = Urls::unseal(broker, &began)?.are_exposed();
+    let own_urls = Urls::admit(&own_urls, |_| is_exposed).map_err(|error| match error {
+        Error::Plaintext { address } => Error::PlaintextWayBack { address },
+        error => error,
+    })?;
     let primary = Remote::of(broker, &began)?;
     primary.describe().await?;
     uncovered.check(broker, &began, &primary).await?;
