@@ -28,7 +28,7 @@ ordinary() {
 options_of() {
   case $1 in
     small) echo "--size 12 --producers 1 --consumers 1 --queues 1" ;;
-    large | tls) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
+    large | tls | encrypted) echo "--size 1024 --producers 1 --consumers 1 --queues 1" ;;
     classic-small | classic-large) echo "$(options_of "${1#classic-}") --queue-type classic" ;;
     # What a program gets that declares a durable queue and opts into nothing.
     durable-*) echo "$(options_of "${1#durable-}") --queue-type classic" ;;

@@ -85,7 +85,7 @@ start() {
 # applies BROKER CASE
 applies() {
   case $1:$2 in
-    *:limit) [[ $1 = warren3 ]] ;;
+    *:limit | *:encrypted) [[ $1 = warren3 ]] ;;
     *:backup) [[ $1 = warren* ]] ;;
     external:mqtt-*) [ -n "${BENCH_MQTT:-}" ] ;;
     external:native-*) [ -n "${BENCH_STREAM_URL:-}" ] ;;
@@ -126,11 +126,24 @@ run_rounds() {
   if has_own_broker "$2" || [[ $2 = failover || $2 = stomp-* ]]; then stop; fi
 }
 
+# measure_encrypted: nodes encrypt only at an address other than loopback, so the case gets a network namespace that has one
+measure_encrypted() {
+  local ip=192.0.2.1
+  stop
+  BENCH_PEER_IP=$ip BENCH_PEER_HOST=$ip BENCH_NODES=3 BENCH_PEERS="" BENCH_CASES=encrypted BENCH_RESULTS=$results \
+    unshare --map-root-user --net sh -c "ip link set lo up && ip address add $ip dev lo && exec \"\$@\"" sh "$here/run.sh" "$warren" |
+    tail -n +3
+}
+
 # measure BROKER
 measure() {
   local case directory node
   for case in $cases; do
     applies "$1" "$case" || continue
+    if [[ $case = encrypted && -z ${BENCH_PEER_IP:-} ]]; then
+      measure_encrypted || status=1
+      continue
+    fi
     directory=$results/$1/$case
     mkdir -p "$directory"
     rm -f "$directory"/*.jsonl "$directory/finished"

@@ -67,6 +67,7 @@ THROUGHPUT = {
         Figure("quorum queue, 100 B, headers and ids", 3, "headers"),
         Figure("quorum queue, 1 KiB", 3, "large"),
         Figure("quorum queue, 1 KiB, TLS", 3, "tls", compared=False),
+        Figure("quorum queue, 1 KiB, encrypted between nodes", 3, "encrypted", compared=False),
         Figure("200 quorum queues, 1 KiB", 3, "queues200"),
         Figure("stream, 1 KiB", 3, "stream-large"),
         Figure("fan-out to 60 classic queues, 32 KiB", 3, "fanout-classic"),
@@ -122,6 +123,8 @@ OTHER = {
         Figure("peak with a million messages of 100 B in a quorum queue", 1, "fill-quorum", "peak_bytes", " MB", 1e-6),
         Figure("peak with a million messages of 1 KiB in a classic queue", 1, "fill-classic", "peak_bytes", " MB", 1e-6),
         Figure("CPU of all nodes at 2,000 messages/s", 3, "paced", "cores", " cores"),
+        Figure("CPU of all nodes for a message of 1 KiB in a quorum queue", 3, "large", "cpu_us_each", " µs"),
+        Figure("the same, encrypted between nodes", 3, "encrypted", "cpu_us_each", " µs", compared=False),
     ],
     "Ordinary rates, with each message confirmed and acknowledged by itself": [
         Figure("CPU of all nodes without clients", 3, "ordinary-idle", "cores", " cores"),

@@ -57,6 +57,7 @@ bench 3 rabbit3 durable-services durable-large durable-huge
 bench 3 rabbit3 ordinary-idle ordinary-trickle ordinary-one-queue ordinary-services
 bench 3 rabbit3 get workers paced declare-classic declare-quorum \
   services small headers amqp10-small large tls many huge mebibyte queues200 fanout-classic fanout stream-large failover neighbours mqtt-fleet
+bench 3 "" encrypted
 bench 1 rabbit1 idle mqtt-qos0 mqtt-qos1 classic-small classic-large classic-4k classic-huge small large \
   native-small native-replay native-large stomp-small stomp-classic-small
 # RabbitMQ needs minutes to declare that many quorum queues.
