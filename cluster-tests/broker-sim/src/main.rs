@@ -31,6 +31,7 @@ mod health;
 mod idle;
 mod impact;
 mod interruptions;
+mod isolation;
 mod jobs;
 mod leavers;
 mod ledger;

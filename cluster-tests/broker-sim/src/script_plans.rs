@@ -41,7 +41,7 @@ impl Script {
             Script::ChainOfRelays | Script::FiveToThree | Script::FiveToThreeAtOnce | Script::TwoWrongClocksOfFive => 5,
             Script::LeaderWithoutMetadata => 5,
             Script::ZonesFail => zones::LAYOUT.len(),
-            Script::UnroutableOnOneOfTwo => 2,
+            Script::UnroutableOnOneOfTwo | Script::OneOfTwoAdmits => 2,
             Script::LoneClockGoesBack => 1,
             _ => 3,
         }

@@ -223,6 +223,10 @@ pub enum Script {
     UnroutableInElection,
     /// Nor does the loss of one of two nodes
     UnroutableOnOneOfTwo,
+    /// A node that has been cut off for a minute admits no new client
+    CutOffAdmitsNobody,
+    /// One of two nodes admits clients however long the other is away
+    OneOfTwoAdmits,
     /// A QoS 0 subscriber on a paused node delays no publisher's close, and gets the messages afterwards
     Qos0BesidePause,
     /// A requester that reads slowly gets all its direct replies
@@ -379,6 +383,8 @@ impl Script {
             Script::UnknownQueue => notices::cut_off::unknown_queue(&world).await,
             Script::UnroutableInElection => notices::cut_off::unroutable_in_election(&world).await,
             Script::UnroutableOnOneOfTwo => notices::cut_off::unroutable_on_one_of_two(&world).await,
+            Script::CutOffAdmitsNobody => crate::isolation::cut_off_admits_nobody(&world).await,
+            Script::OneOfTwoAdmits => crate::isolation::one_of_two_admits(&world).await,
             Script::Qos0BesidePause => leavers::scripts::qos_0_beside_pause(&world).await,
             Script::DrainBesideBacklog => leavers::pressure::drain_beside_backlog(&world).await,
             Script::DrainBesideHeldClient => leavers::pressure::drain_beside_held_client(&world).await,

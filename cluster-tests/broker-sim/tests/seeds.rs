@@ -617,6 +617,12 @@ fn only_a_node_that_is_cut_off_doubts_a_missing_route() {
 }
 
 #[test]
+fn only_a_node_that_stays_cut_off_refuses_new_clients() {
+    passes("run 1 --script cut-off-admits-nobody");
+    passes("run 1 --script one-of-two-admits");
+}
+
+#[test]
 fn a_job_stays_in_its_queue_if_its_result_has_no_room() {
     passes("run 1 --script workers-beside-full-disk");
 }

@@ -368,7 +368,7 @@ impl Metadata {
 
     /// Whether the nodes that this node cannot reach could change the metadata without it. That is never so during an
     /// election among reachable nodes, or with two voters.
-    fn is_cut_off(&self) -> bool {
+    pub(super) fn is_cut_off(&self) -> bool {
         let view = self.projections().peek();
         let unreachable = view.nodes().filter(|node| !self.is_up(node.id)).count();
         if unreachable == 0 || self.is_legacy() {

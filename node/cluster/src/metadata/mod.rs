@@ -117,6 +117,8 @@ struct Shared {
     log_ms: AtomicU64,
     /// Since when this node knows of no leader of the group.
     leaderless: Mutex<Option<Instant>>,
+    /// Whether this node has been cut off for so long that it admits no new client.
+    is_isolated: AtomicBool,
     /// Held from a change of the projections until the observers know of it.
     publishing: Mutex<()>,
     observers: RwLock<Vec<Arc<dyn Observer>>>,
@@ -224,6 +226,7 @@ impl Metadata {
                 replied: Mutex::default(),
                 log_ms: AtomicU64::new(0),
                 leaderless: Mutex::default(),
+                is_isolated: AtomicBool::new(false),
                 publishing: Mutex::default(),
                 observers: RwLock::default(),
                 policies: watch::Sender::new(()),

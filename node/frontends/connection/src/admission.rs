@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use warren_broker::access::{BackendLag, Principal};
 use warren_broker::limits::Admission;
+use warren_broker::metadata::leader_watch::Isolated;
 use warren_broker::{Broker, BrokerError};
 
 /// Why a client is not admitted.
@@ -22,6 +23,9 @@ pub enum Refusal {
     /// The virtual host is a warm standby.
     #[error(transparent)]
     Standby(BrokerError),
+    /// The node has been cut off for so long that the user may have been deleted.
+    #[error(transparent)]
+    Isolated(#[from] Isolated),
     /// One of the frontend's own [`Slots`] is full.
     #[error("node connection limit is reached")]
     NoSlot,
@@ -93,6 +97,7 @@ pub async fn reserve(
     vhost: &str,
     slots: [Option<&Slots>; 2],
 ) -> Result<Admitted, Refusal> {
+    broker.metadata().check_not_isolated()?;
     broker.check_not_standby(vhost).map_err(Refusal::Standby)?;
 
     // Check this node's limits first, because checking the cluster-wide limits may ask every node.

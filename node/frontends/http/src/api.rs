@@ -131,6 +131,7 @@ async fn run(api: &Arc<Api>, route: &Route, peer: Peer, segments: &[&str], reque
         _ => (auth::authenticate(api, peer, &head).await?, api.settings.max_body_size),
     };
     auth::require(&user, route.role).inspect_err(|error| audit::record_refusal(&api.broker, &user, peer, error))?;
+    crate::isolation::check(&api.broker, route, &user)?;
     let mut call = Call::new(api, route, segments, head, peer, user)?;
     let max_bytes = body.size_hint().upper();
     let account = body::account(&call, max_bytes).await;

@@ -12,6 +12,7 @@ mod browser;
 mod call;
 mod cookie;
 mod error;
+mod isolation;
 mod listing;
 mod openapi;
 mod rabbitmqadmin;

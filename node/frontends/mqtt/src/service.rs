@@ -114,7 +114,7 @@ impl Mqtt {
 }
 
 fn not_admitted(refusal: Refusal) -> Fault {
-    let reason =
-        if matches!(refusal, Refusal::Standby(_)) { Reason::SERVER_UNAVAILABLE } else { Reason::QUOTA_EXCEEDED };
+    let is_unavailable = matches!(refusal, Refusal::Standby(_) | Refusal::Isolated(_));
+    let reason = if is_unavailable { Reason::SERVER_UNAVAILABLE } else { Reason::QUOTA_EXCEEDED };
     Fault::new(reason, refusal)
 }

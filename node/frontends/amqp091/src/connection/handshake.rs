@@ -216,6 +216,7 @@ fn not_admitted(refusal: Refusal) -> ProtocolError {
         Refusal::NodeLimit { .. } | Refusal::NoSlot => {
             ProtocolError::new(ReplyCode::NotAllowed, format!("connection refused: {refusal}"))
         }
+        Refusal::Isolated(_) => ProtocolError::new(ReplyCode::ConnectionForced, refusal.to_string()),
         Refusal::VhostAccess(error) | Refusal::Standby(error) | Refusal::ClusterLimit(error) => {
             from_broker(error).on_connection()
         }

@@ -170,6 +170,7 @@ pub async fn replaced(claim: Option<&mut ClientClaim>) -> Fault {
 fn not_admitted(refusal: Refusal) -> End {
     let condition = match refusal {
         Refusal::VhostAccess(_) => condition::UNAUTHORIZED_ACCESS,
+        Refusal::Isolated(_) => condition::FORCED,
         Refusal::Standby(_) => condition::NOT_ALLOWED,
         Refusal::NodeLimit { .. } | Refusal::NoSlot | Refusal::ClusterLimit(_) => condition::RESOURCE_LIMIT_EXCEEDED,
     };

@@ -84,5 +84,10 @@ pub fn connection_obstacles(process: &dyn Process) -> Vec<String> {
     {
         obstacles.push(format!("max_connections ({limit}) is reached"));
     }
+    if let Ok(broker) = process.broker()
+        && let Err(isolated) = broker.metadata().check_not_isolated()
+    {
+        obstacles.push(isolated.to_string());
+    }
     obstacles
 }
