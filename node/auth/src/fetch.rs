@@ -18,6 +18,14 @@ const MAX_RESPONSE: u64 = 1 << 20;
 const IDLE_CONNECTIONS: usize = 16;
 const FORM: &str = "application/x-www-form-urlencoded";
 
+/// A server's answer to a question about access.
+pub enum Reply {
+    /// The body of a successful response.
+    Body(String),
+    /// The status 401 or 403, which refuses whatever the body says.
+    Refused(StatusCode),
+}
+
 pub struct Fetcher(ureq::Agent);
 
 impl Fetcher {
@@ -56,6 +64,19 @@ impl Fetcher {
 
     /// POSTs the form if there is one, else GETs. Blocks the thread.
     pub fn fetch(&self, url: &Url, form: Option<&str>) -> Result<String, AuthError> {
+        read_success(url, self.send(url, form)?)
+    }
+
+    /// As [`fetch`](Self::fetch), for a server that can also decide with its status.
+    pub fn fetch_decision(&self, url: &Url, form: Option<&str>) -> Result<Reply, AuthError> {
+        let response = self.send(url, form)?;
+        match response.status() {
+            status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => Ok(Reply::Refused(status)),
+            _ => read_success(url, response).map(Reply::Body),
+        }
+    }
+
+    fn send(&self, url: &Url, form: Option<&str>) -> Result<Response<ureq::Body>, AuthError> {
         self.check_tunnel(url)?;
         let send = || match form {
             Some(form) => self.0.post(url.as_str()).content_type(FORM).send(form),
@@ -66,11 +87,7 @@ impl Fetcher {
             Err(ureq::Error::Io(_)) => send(),
             response => response,
         };
-        let response = response.map_err(|error| self.failed(url, error))?;
-        if !response.status().is_success() {
-            return Err(unsuccessful(url, &response));
-        }
-        read(url, response.into_body())
+        response.map_err(|error| self.failed(url, error))
     }
 
     /// POSTs a form that must not be repeated, and returns the reply whatever its status. Blocks the thread.
@@ -101,6 +118,13 @@ impl Fetcher {
             None => unavailable(url, error),
         }
     }
+}
+
+fn read_success(url: &Url, response: Response<ureq::Body>) -> Result<String, AuthError> {
+    if !response.status().is_success() {
+        return Err(unsuccessful(url, &response));
+    }
+    read(url, response.into_body())
 }
 
 fn read(url: &Url, mut body: ureq::Body) -> Result<String, AuthError> {

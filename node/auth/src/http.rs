@@ -12,7 +12,7 @@ use warren_net::{Applied, TlsOptions};
 
 use crate::cache::{self, Cache, Caching, Key, NodeCache};
 use crate::decision::Request;
-use crate::fetch::{Fetcher, TIMEOUT, unavailable};
+use crate::fetch::{Fetcher, Reply, TIMEOUT, unavailable};
 use crate::turns::{CONCURRENT_LOGINS, Turns};
 use crate::{AuthError, Client, Decision, Inquiry, Question, SettingError, permission_name, tls, value};
 
@@ -145,14 +145,23 @@ impl HttpBackend {
         self.cache.get(&cache::key(path, form))
     }
 
-    /// Returns a reply that starts with `allow` or `deny`. Failures are never cached. Blocks the thread.
+    /// Returns a reply that starts with `allow` or `deny`. The statuses 401 and 403 count as `deny`. Other failures are
+    /// errors, and are never cached. Blocks the thread.
     fn ask(&self, path: &str, form: &str) -> Result<String, AuthError> {
         let unset = || AuthError::Unavailable { url: format!("auth_http.{path}"), reason: "it is not set".to_owned() };
         let url = self.paths.get(path).ok_or_else(unset)?;
         let reply = match self.method {
-            Method::Post => self.fetcher.fetch(url, Some(form)),
-            Method::Get => self.fetcher.fetch(&with_query(url, form), None),
+            Method::Post => self.fetcher.fetch_decision(url, Some(form)),
+            Method::Get => self.fetcher.fetch_decision(&with_query(url, form), None),
         };
+        let reply = reply.map(|reply| match reply {
+            Reply::Body(body) => body,
+            Reply::Refused(status) => {
+                // A gateway in front of the server may have sent the status, which only the log can reveal.
+                tracing::warn!(path, %status, "HTTP backend denied access by its status");
+                format!("deny {status}")
+            }
+        });
         let allowed = reply.as_ref().is_ok_and(|reply| starts_with_word(reply, "allow"));
         // A server that reads only the query may answer with an error, or with a plain `deny`.
         if self.is_method_untried.swap(false, Ordering::Relaxed) && !allowed {
