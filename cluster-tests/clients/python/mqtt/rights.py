@@ -81,16 +81,18 @@ def assert_session_is_private(case: Case, topic_filter: str) -> None:
 
     case.session("phone", user=ben, reason=0x87)
     [queue] = case.queues()
-    credentials = pika.PlainCredentials(f"ben{suffix}", "guest")
-    channel = case.scenario.connect(1, virtual_host=case.vhost, credentials=credentials).channel()
+    # Even the user who may read the topic gets at the queue only through the session.
+    connection = case.scenario.connect(1, virtual_host=case.vhost, credentials=pika.PlainCredentials(f"ada{suffix}", "guest"))
     case.callback(case.scenario.close)
-    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="403"):
-        channel.basic_get(queue)
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="only for its subscriber"):
+        connection.channel().basic_get(queue)
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="only for its subscriber"):
+        connection.channel().queue_declare("mqtt-subscription-nextqos1", durable=True, arguments={"x-dead-letter-exchange": ""})
 
     equal(case.session("phone", user=ada).message().payload, b"private")
 
 
-def test_a_revoked_topic_ends_its_subscription_and_withholds_its_queued_messages(case: Case) -> None:
+def test_a_revoked_topic_withholds_its_queued_messages_and_can_be_unsubscribed(case: Case) -> None:
     user = confined(case, "cleo", "^(secret|public)")
     device = case.session("device", user=user)
     device.subscribe("secret/#", "public/#")
@@ -102,12 +104,14 @@ def test_a_revoked_topic_ends_its_subscription_and_withholds_its_queued_messages
 
     device = case.session("device", user=user)
     equal(device.message().payload, b"first")
+    device.send(packet(0xA2, b"\0\2\0" + text("secret/#")))
+    equal(device.expect(0xB0)[-1], 0)
     bindings = case.rows("list_bindings", "-p", case.vhost, "source_name", "routing_key")
     equal([row["routing_key"] for row in bindings if row["source_name"]], ["public.#"])
 
 
 @pytest.mark.parametrize("qos", [0, 1])
-def test_a_revoked_topic_ends_the_subscription_of_a_connected_client(case: Case, qos: int) -> None:
+def test_a_subscription_delivers_nothing_while_its_topic_is_revoked(case: Case, qos: int) -> None:
     device = case.raw("device", user=confined(case, f"dora{qos}", "^(secret|public)"))
     device.subscribe("secret/#", "public/#", options=qos)
     confine(case, f"dora{qos}", "^public")
@@ -115,6 +119,22 @@ def test_a_revoked_topic_ends_the_subscription_of_a_connected_client(case: Case,
     sender.publish("secret/1", "hidden")
     sender.publish("public/1", "shown")
     equal(device.message().payload, b"shown")
+
+    confine(case, f"dora{qos}", "^(secret|public)")
+    sender.publish("secret/2", "permitted")
+    equal(device.message().payload, b"permitted")
+
+
+def test_messages_wait_while_a_client_may_not_read_its_queue(case: Case) -> None:
+    device = case.session("device", user=confined(case, "erin", ".*"))
+    device.subscribe("t")
+    case.permit("erin", read="^$")
+    case.paho().publish("t", "kept")
+    becomes(lambda: case.queues("messages_unacknowledged"), {"mqtt-subscription-deviceqos1": 1})
+    device.ping()
+
+    case.permit("erin")
+    equal(device.message().payload, b"kept")
 
 
 def test_the_delayed_will_of_a_deleted_user_is_not_published(case: Case) -> None:

@@ -166,15 +166,26 @@ def test_a_qos_0_group_is_transient_until_a_member_needs_more(case: Case) -> Non
     first.closed(0x98)
 
 
-def test_a_revoked_member_gets_nothing_from_a_group_that_has_become_durable(case: Case) -> None:
+def test_a_revoked_member_leaves_its_messages_to_the_group_until_it_is_permitted_again(case: Case) -> None:
     case.ctl("add_user", "revoked", "guest")
     case.permit("revoked")
     member = case.raw(user=f"{case.vhost}:revoked")
     member.subscribe(GROUP, options=0)
     case.permit("revoked", read="^$")
-    case.raw().subscribe(GROUP)
-    case.paho().publish("t")
-    member.closed(0x87)
+    other, publisher = case.raw(), case.paho()
+    other.subscribe(GROUP)
+    for payload in "ab":
+        publisher.publish("t", payload)
+    messages = [other.message(), other.message()]
+    equal({message.payload for message in messages}, {b"a", b"b"})
+    member.ping()
+
+    for message in messages:
+        other.ack(PUBACK, message.id)
+    other.disconnect()
+    case.permit("revoked")
+    publisher.publish("t", "c")
+    equal(member.message().payload, b"c")
 
 
 def test_a_qos_0_group_keeps_its_backlog_when_it_becomes_durable(case: Case) -> None:

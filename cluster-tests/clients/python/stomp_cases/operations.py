@@ -98,6 +98,29 @@ def test_a_named_durable_subscription_is_not_read_after_a_revocation(case: Case)
     assert b"secret" in again.fails("access_refused").body
 
 
+def test_a_queue_that_the_broker_has_named_is_only_for_its_subscriber_and_administrators(case: Case) -> None:
+    owner, other = case.add_user("owner"), case.add_user("other")
+    client = case.raw(**owner)
+    client.call("SUBSCRIBE", destination="/topic/mail", id=1, durable="true")
+    client.call("UNSUBSCRIBE", id=1)
+    case.raw().call("SEND", destination="/topic/mail")
+    [queue] = case.queues()
+
+    for headers in [{"destination": f"/amq/queue/{queue}"}, {"destination": "/topic/mail", "durable": "true", "x-queue-name": queue}]:
+        reader = case.raw(**other)
+        reader.send("SUBSCRIBE", id=1, **headers)
+        assert b"only for its subscriber" in reader.fails("access_refused").body
+    case.holds(queue, 1)
+    equal(len(case.api("POST", f"queues/{{}}/{queue}/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"})), 1)
+
+    client.send("SUBSCRIBE", destination="/topic/mail", id=1, durable="true")
+    client.expect("MESSAGE", subscription=1)
+    # A change of permissions checks the subscription again.
+    case.permit("owner", write="^$")
+    case.raw().call("SEND", destination="/topic/mail")
+    client.expect("MESSAGE", subscription=1)
+
+
 def test_connections_are_listed_and_limited(case: Case) -> None:
     case.api("PUT", "vhost-limits/{}/max-connections", {"value": 1})
     session = case.dial(1).connect(host=case.vhost).headers["session"]

@@ -3,16 +3,19 @@
 //! Each run of that code is an *attempt*. Its checks record the questions that a server still has to answer. The caller
 //! waits for the answers, and then makes another attempt.
 //!
-//! A permission that the publisher already uses stands while the server does not answer.
+//! A permission that the publisher already uses stands while the server does not answer, until that
+//! [silence](super::review::Silence) ends the login.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 
 use tokio::task::JoinSet;
 use warren_auth::{Decision, Inquiry, InquiryId};
 use warren_env::time::Instant;
 
-use super::{Principal, review};
+use super::Principal;
+use super::review::{self, Silence};
 
 /// The permissions in use that outlast an outage. It exceeds the routes that a frontend caches for one publisher.
 const MAX_IN_USE: usize = 32;
@@ -32,12 +35,23 @@ struct Remote {
     /// Until when the permissions in use stand without a question, because the server did not answer. A silent server
     /// would otherwise hold up every message.
     outage_until: Option<Instant>,
+    silence: Arc<Silence>,
 }
 
 /// The permission to write to an exchange, or to use a routing key on it.
 struct Grant {
     exchange: Box<str>,
     key: Option<Box<[u8]>>,
+    /// When the server first left it unanswered, unless the server has granted it since.
+    unanswered_since: Option<Instant>,
+}
+
+/// What has become of a question to the server.
+enum Outcome {
+    Answered(bool),
+    Unanswered,
+    /// The question has yet to be asked.
+    Open,
 }
 
 #[derive(Default)]
@@ -54,7 +68,7 @@ struct State {
 
 impl Inquiries {
     pub fn new(user: &Principal) -> Self {
-        Inquiries(user.has_remote_authority().then(Box::default))
+        Inquiries(user.silence.clone().map(|silence| Box::new(Remote { silence, ..Remote::default() })))
     }
 
     /// Whether the user may write to `exchange`, or use `key` on it. Returns `None` and records the question if a
@@ -111,9 +125,19 @@ impl Inquiries {
 impl Remote {
     fn decide(&mut self, decision: Decision, exchange: &str, key: Option<&[u8]>) -> Option<bool> {
         let used = self.in_use.iter().rposition(|grant| *grant.exchange == *exchange && grant.key.as_deref() == key);
-        let allowed = match decision {
-            Decision::Known(allowed) => allowed,
-            Decision::Open(inquiry) => self.answer(inquiry, used.is_some())?,
+        let outcome = match decision {
+            Decision::Known(allowed) => Outcome::Answered(allowed),
+            Decision::Open(inquiry) => self.outcome_of(inquiry, used.is_some()),
+        };
+        let (allowed, unanswered_since) = match (outcome, used) {
+            (Outcome::Open, _) => return None,
+            (Outcome::Answered(allowed), _) => (allowed, None),
+            (Outcome::Unanswered, None) => (false, None),
+            (Outcome::Unanswered, Some(at)) => {
+                let since = self.in_use[at].unanswered_since.unwrap_or_else(Instant::now);
+                self.silence.note_unanswered(since);
+                (true, Some(since))
+            }
         };
 
         let grant = used.and_then(|at| self.in_use.remove(at));
@@ -121,8 +145,10 @@ impl Remote {
             if self.in_use.len() == MAX_IN_USE {
                 self.in_use.pop_front();
             }
-            self.in_use
-                .push_back(grant.unwrap_or_else(|| Grant { exchange: exchange.into(), key: key.map(Box::from) }));
+            self.in_use.push_back(match grant {
+                Some(grant) => Grant { unanswered_since, ..grant },
+                None => Grant { exchange: exchange.into(), key: key.map(Box::from), unanswered_since },
+            });
         } else {
             // One refusal ends the operation, even if other questions are still open.
             self.operation = None;
@@ -130,19 +156,19 @@ impl Remote {
         Some(allowed)
     }
 
-    /// The outcome of a question to the server. Returns `None` and records the question if it has yet to be asked.
-    fn answer(&mut self, inquiry: Inquiry, is_in_use: bool) -> Option<bool> {
+    /// Records the question if it has yet to be asked.
+    fn outcome_of(&mut self, inquiry: Inquiry, is_in_use: bool) -> Outcome {
         let state = self.operation.get_or_insert_default();
         match state.answers.get(&inquiry.id()) {
-            Some(&Some(allowed)) => Some(allowed),
+            Some(&Some(allowed)) => Outcome::Answered(allowed),
             Some(None) => {
                 self.outage_until = Some(Instant::now() + review::INTERVAL);
-                Some(is_in_use)
+                Outcome::Unanswered
             }
-            None if is_in_use && self.outage_until.is_some_and(|until| Instant::now() < until) => Some(true),
+            None if is_in_use && self.outage_until.is_some_and(|until| Instant::now() < until) => Outcome::Unanswered,
             None => {
                 state.open.push(inquiry);
-                None
+                Outcome::Open
             }
         }
     }

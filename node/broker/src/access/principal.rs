@@ -1,19 +1,19 @@
 //! An authenticated user and the source of its rights.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use parking_lot::Mutex;
-use warren_auth::{Authority, Client, Decision, Inquiry, InquiryId, Login, Question, Token};
+use warren_auth::{Authority, Client, Decision, Inquiry, Login, Question, Token};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::VhostView;
 use warren_metastore::records::{Exchange, User};
 
 use super::lag::{BackendLag, Wait};
+use super::rechecks::{Rechecks, Standing};
+use super::review::Silence;
 use super::verdicts::Verdicts;
 use super::{Permission, Resource};
 
@@ -31,22 +31,14 @@ pub struct Principal {
     refreshes: AtomicU64,
     client: Client,
     verdicts: Verdicts,
-    /// The rights that were rechecked with a server since the token was replaced or the latest review began.
-    rechecks: Mutex<HashMap<InquiryId, Recheck>>,
+    pub(super) rechecks: Rechecks,
+    /// `None` if the node decides its rights itself.
+    pub(super) silence: Option<Arc<Silence>>,
     lag: Option<Arc<BackendLag>>,
-    /// Set once it reads a queue to which its access depends on the queue's bindings.
+    /// Set once it reads a queue to which its access depends on the queue's bindings, or on its own tags.
     watches_bindings: AtomicBool,
     /// Whether its rights outlast its token.
     ignores_expiry: bool,
-}
-
-/// How far the recheck of a right has come.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Recheck {
-    Asking,
-    /// The server has granted the right again, or has not answered.
-    Stands,
-    Refused,
 }
 
 impl fmt::Debug for Principal {
@@ -57,17 +49,19 @@ impl fmt::Debug for Principal {
 
 impl Principal {
     pub(super) fn new(login: Login, client: Client) -> Arc<Self> {
+        let is_remote = matches!(login.authority, Authority::Http(_) | Authority::Ldap(_));
         Arc::new(Principal {
             name: login.name.into(),
             tags: login.tags,
-            lag: matches!(login.authority, Authority::Http(_) | Authority::Ldap(_)).then(Arc::default),
+            lag: is_remote.then(Arc::default),
+            silence: is_remote.then(Arc::default),
             authority: login.authority,
             has_record: login.has_record,
             token: ArcSwapOption::new(login.token.map(Arc::new)),
             refreshes: AtomicU64::new(0),
             client,
             verdicts: Verdicts::default(),
-            rechecks: Mutex::default(),
+            rechecks: Rechecks::default(),
             watches_bindings: AtomicBool::new(false),
             ignores_expiry: false,
         })
@@ -80,13 +74,14 @@ impl Principal {
             name: Arc::clone(&self.name),
             tags: self.tags.clone(),
             lag: self.lag.clone(),
+            silence: self.silence.clone(),
             authority: self.authority.clone(),
             has_record: self.has_record,
             token: ArcSwapOption::new(self.token.load_full()),
             refreshes: AtomicU64::new(0),
             client: self.client.clone(),
             verdicts: Verdicts::default(),
-            rechecks: Mutex::default(),
+            rechecks: Rechecks::default(),
             watches_bindings: AtomicBool::new(false),
             ignores_expiry: true,
         })
@@ -184,7 +179,7 @@ impl Principal {
     }
 
     /// A counter that grows when the token is replaced, when a review begins, and when a server refuses a right that is
-    /// in use.
+    /// in use or grants one that was withdrawn.
     #[inline]
     pub fn revision(&self) -> u64 {
         self.refreshes.load(Ordering::Acquire)
@@ -192,44 +187,41 @@ impl Principal {
 
     pub(super) fn replace_token(&self, token: Token) {
         self.token.store(Some(Arc::new(token)));
-        self.rechecks.lock().clear();
+        self.rechecks.forget_answers();
         self.refreshes.fetch_add(1, Ordering::Release);
     }
 
     /// Has the holders of its rights check them again with the server.
     pub(super) fn begin_review(&self) {
-        // Keep the questions that are still open, so that they do not pile up at a slow server.
-        self.rechecks.lock().retain(|_, recheck| *recheck == Recheck::Asking);
+        if let (Some(first_asked_at), Some(silence)) = (self.rechecks.begin_review(), &self.silence) {
+            silence.note_unanswered(first_asked_at);
+        }
         self.refreshes.fetch_add(1, Ordering::Release);
     }
 
-    /// Whether a right that is in use still stands. Its holder cannot wait, so the server is asked in the background.
-    /// A refusal raises the [revision](Self::revision), which makes the holder call again. An outage changes nothing.
-    pub(super) fn recheck(self: &Arc<Self>, decision: Decision) -> bool {
-        let inquiry = match decision {
-            Decision::Known(allowed) => return allowed,
-            Decision::Open(inquiry) => inquiry,
-        };
-        let recheck = *self.rechecks.lock().entry(inquiry.id()).or_insert_with(|| {
-            tokio::spawn(Arc::clone(self).revoke_if_refused(inquiry));
-            Recheck::Asking
-        });
-        recheck != Recheck::Refused
+    /// Whether its server has left a question unanswered for so long that its rights have ended.
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.silence.as_ref().is_some_and(|silence| silence.has_lasted_too_long())
     }
 
-    async fn revoke_if_refused(self: Arc<Self>, inquiry: Inquiry) {
-        let id = inquiry.id();
-        let is_refused = inquiry.renew().await == Some(false);
-        self.rechecks.lock().insert(id, if is_refused { Recheck::Refused } else { Recheck::Stands });
-        if is_refused {
-            self.refreshes.fetch_add(1, Ordering::Release);
+    /// Whether a right may be used now. Its holder cannot wait, so the server is asked in the background, and the right
+    /// keeps its `standing` meanwhile. An answer that changes it raises the [revision](Self::revision), which makes the
+    /// holder call again.
+    pub(super) fn recheck(self: &Arc<Self>, decision: Decision, standing: Standing) -> bool {
+        match decision {
+            Decision::Known(allowed) => allowed,
+            Decision::Open(inquiry) => self.rechecks.allows(inquiry.id(), standing, || {
+                tokio::spawn(Arc::clone(self).renew(inquiry));
+            }),
         }
     }
 
-    /// Whether the server has yet to answer a recheck.
-    #[cfg(test)]
-    pub(super) fn is_rechecking(&self) -> bool {
-        self.rechecks.lock().values().any(|recheck| *recheck == Recheck::Asking)
+    async fn renew(self: Arc<Self>, inquiry: Inquiry) {
+        let id = inquiry.id();
+        let answer = inquiry.renew().await;
+        if self.rechecks.conclude(id, answer) {
+            self.refreshes.fetch_add(1, Ordering::Release);
+        }
     }
 
     /// Whether its authority gives the user this tag now.

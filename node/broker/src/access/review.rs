@@ -2,7 +2,10 @@
 //!
 //! Such a server announces no changes. A *review* therefore raises the login's revision at intervals. The connection
 //! then rechecks its consumers in the background, and its publishers check again at their next message.
+//!
+//! A permission in use stands while the server does not answer, but only for [`MAX_SILENCE`].
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use warren_auth::SESSION_CACHE_TTL;
@@ -13,6 +16,27 @@ use super::Principal;
 /// The time between reviews. It exceeds the time for which a grant is remembered, so that each review reaches the
 /// server.
 pub(super) const INTERVAL: Duration = SESSION_CACHE_TTL.saturating_add(Duration::from_secs(5));
+
+/// How long a server may leave a question about a permission in use unanswered before the connection is closed. It
+/// outlasts a restart or a deployment of that server, during which no client could connect again.
+pub(super) const MAX_SILENCE: Duration = Duration::from_secs(600);
+
+/// Whether a login's server has been silent for [`MAX_SILENCE`], which ends the login for good.
+#[derive(Default)]
+pub(super) struct Silence(AtomicBool);
+
+impl Silence {
+    /// Records that a question has had no answer since `first_asked_at`.
+    pub fn note_unanswered(&self, first_asked_at: Instant) {
+        if first_asked_at.elapsed() >= MAX_SILENCE {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub fn has_lasted_too_long(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// When a login's next review is due.
 pub(super) struct Reviews {

@@ -25,7 +25,8 @@ pub fn is_private_queue(queue: &Queue) -> bool {
 
 /// Whether an MQTT session or a shared subscription would take a queue of this name for its own.
 pub(super) fn is_private_to_mqtt(name: &str) -> bool {
-    let is_of_session = name.starts_with(MqttSession::QUEUE_PREFIX) && (name.ends_with("qos0") || name.ends_with("qos1"));
+    let is_of_session =
+        name.starts_with(MqttSession::QUEUE_PREFIX) && (name.ends_with("qos0") || name.ends_with("qos1"));
     is_of_session || (name.starts_with(MqttShare::QUEUE_PREFIX) && name.contains('/'))
 }
 

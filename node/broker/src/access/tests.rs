@@ -11,10 +11,15 @@ use tokio::time::{advance, sleep_until};
 use warren_auth::{Authority, ChainSettings, Client, Decision, Question, TagLookup, UserDatabase};
 use warren_env::time::Instant;
 
-use super::review::{INTERVAL, Reviews};
-use super::{Inquiries, Permission, Principal, Resource};
+use super::review::{INTERVAL, MAX_SILENCE, Reviews};
+use super::{Inquiries, Permission, Principal, Resource, Standing};
 
-const OUTAGE: &str = "neither of the two";
+/// A status and a body.
+type Reply = (u16, &'static str);
+
+const ALLOW: Reply = (200, "allow");
+const DENY: Reply = (200, "deny");
+const OUTAGE: Reply = (200, "neither of the two");
 
 struct NoUsers;
 
@@ -26,7 +31,7 @@ impl UserDatabase for NoUsers {
 
 /// A server that gives one reply to every request, and a user who has logged in through it.
 struct Backend {
-    reply: Arc<Mutex<&'static str>>,
+    reply: Arc<Mutex<Reply>>,
     requests: Arc<AtomicUsize>,
     user: Arc<Principal>,
 }
@@ -35,7 +40,7 @@ impl Backend {
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
-        let reply = Arc::new(Mutex::new("allow"));
+        let reply = Arc::new(Mutex::new(ALLOW));
         let requests = Arc::new(AtomicUsize::new(0));
         std::thread::spawn({
             let reply = Arc::clone(&reply);
@@ -44,8 +49,8 @@ impl Backend {
                 for mut socket in listener.incoming().flatten() {
                     BufReader::new(&socket).lines().map_while(Result::ok).find(String::is_empty);
                     requests.fetch_add(1, Ordering::SeqCst);
-                    let body = *reply.lock();
-                    let head = format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}", body.len());
+                    let (status, body) = *reply.lock();
+                    let head = format!("HTTP/1.1 {status} Any\r\nconnection: close\r\ncontent-length: {}", body.len());
                     socket.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
                 }
             }
@@ -61,7 +66,7 @@ impl Backend {
         Backend { reply, requests, user: Principal::new(login.unwrap(), Client::local()) }
     }
 
-    fn answer_with(&self, reply: &'static str) {
+    fn answer_with(&self, reply: Reply) {
         *self.reply.lock() = reply;
     }
 
@@ -70,18 +75,19 @@ impl Backend {
         session.decide(&Client::local(), "/", Question::Resource(permission, resource))
     }
 
-    /// Waits for the next review, and returns whether a consumer outlasts it.
-    async fn review_consumer(&self, reviews: &mut Reviews) -> bool {
+    /// Waits for the next review, and returns whether a consumer with this `standing` may read after it.
+    async fn review_consumer(&self, reviews: &mut Reviews, standing: Standing) -> bool {
         sleep_until(reviews.due()).await;
         reviews.begin_if_due(&self.user);
         let revision = self.user.revision();
-        let recheck = || self.user.recheck(self.decide(Permission::Read, Resource::Queue("q")));
+        let recheck = || self.user.recheck(self.decide(Permission::Read, Resource::Queue("q")), standing);
 
-        assert!(recheck(), "the permission stands until the server has answered");
-        while self.user.is_rechecking() {
+        let before = standing == Standing::InUse;
+        assert_eq!(recheck(), before, "nothing changes until the server has answered");
+        while self.user.rechecks.is_asking() {
             tokio::task::yield_now().await;
         }
-        self.user.revision() == revision || recheck()
+        if self.user.revision() == revision { before } else { recheck() }
     }
 
     async fn may_publish(&self, inquiries: &mut Inquiries, exchange: &str) -> bool {
@@ -103,11 +109,63 @@ async fn a_review_ends_a_consumer_after_a_refusal_but_not_in_an_outage() {
     let backend = Backend::start().await;
     let mut reviews = Reviews::of(&backend.user).unwrap();
 
-    for (reply, goes_on) in [("allow", true), ("allow", true), (OUTAGE, true), (OUTAGE, true), ("deny", false)] {
+    for (reply, goes_on) in [(ALLOW, true), (ALLOW, true), (OUTAGE, true), (OUTAGE, true), (DENY, false)] {
         backend.answer_with(reply);
-        assert_eq!(backend.review_consumer(&mut reviews).await, goes_on, "{reply}");
+        assert_eq!(backend.review_consumer(&mut reviews, Standing::InUse).await, goes_on, "{reply:?}");
     }
     assert_eq!(backend.requests.load(Ordering::SeqCst), 6, "one login, and one question for each review");
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_the_failing_statuses_only_401_and_403_deny() {
+    let backend = Backend::start().await;
+    let mut reviews = Reviews::of(&backend.user).unwrap();
+
+    for (status, goes_on) in [(401, false), (403, false), (404, true), (429, true), (500, true)] {
+        backend.answer_with((status, "allow"));
+        assert_eq!(backend.review_consumer(&mut reviews, Standing::InUse).await, goes_on, "{status}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_grant_restores_a_withdrawn_permission() {
+    let backend = Backend::start().await;
+    let mut reviews = Reviews::of(&backend.user).unwrap();
+
+    for (reply, is_restored) in [(DENY, false), (OUTAGE, false), (ALLOW, true)] {
+        backend.answer_with(reply);
+        assert_eq!(backend.review_consumer(&mut reviews, Standing::Withdrawn).await, is_restored, "{reply:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_silence_ends_a_consumers_login_and_two_short_ones_do_not() {
+    let backend = Backend::start().await;
+    let mut reviews = Reviews::of(&backend.user).unwrap();
+    let within_limit = MAX_SILENCE.as_secs().div_ceil(INTERVAL.as_secs()) as usize;
+
+    for reply in [vec![OUTAGE; within_limit - 1], vec![ALLOW], vec![OUTAGE; within_limit]].concat() {
+        backend.answer_with(reply);
+        assert!(backend.review_consumer(&mut reviews, Standing::InUse).await);
+        assert!(!backend.user.is_unconfirmed());
+    }
+    backend.review_consumer(&mut reviews, Standing::InUse).await;
+    assert!(backend.user.is_unconfirmed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_silence_ends_a_publishers_login_and_two_short_ones_do_not() {
+    let backend = Backend::start().await;
+    let inquiries = &mut Inquiries::new(&backend.user);
+
+    for reply in [ALLOW, OUTAGE, ALLOW, OUTAGE] {
+        backend.answer_with(reply);
+        assert!(backend.may_publish(inquiries, "used").await);
+        assert!(!backend.user.is_unconfirmed());
+        advance(MAX_SILENCE).await;
+    }
+    backend.may_publish(inquiries, "used").await;
+    assert!(backend.user.is_unconfirmed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,7 +182,7 @@ async fn a_publisher_keeps_only_the_permissions_in_use_through_an_outage() {
     assert_eq!(backend.requests.load(Ordering::SeqCst), 3, "only the first message waits for the server");
     assert!(!backend.may_publish(inquiries, "new").await);
 
-    backend.answer_with("deny");
+    backend.answer_with(DENY);
     advance(INTERVAL).await;
     assert!(!backend.may_publish(inquiries, "used").await);
 

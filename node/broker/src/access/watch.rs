@@ -7,8 +7,8 @@ use warren_env::time::Instant;
 use warren_metastore::projections::{PermissionView, TopicPermissionView};
 use warren_queue_host::session::registry::CloseReason;
 
-use super::review::Reviews;
-use super::{Principal, vhost_refused};
+use super::review::{MAX_SILENCE, Reviews};
+use super::{Principal, Standing, vhost_refused};
 use crate::node::Broker;
 
 /// Why a connection may not stay open.
@@ -17,9 +17,18 @@ pub enum Revoked {
     /// Its token has expired.
     #[error("credential expired")]
     Expired,
-    /// Its user or virtual host is deleted, or a server has withdrawn the user's access to the virtual host.
-    #[error("the user or the virtual host is deleted")]
+    /// Its user or virtual host is deleted, or a server has withdrawn the user's access to the virtual host or has been
+    /// silent for too long.
+    #[error("{}", cause(.0))]
     Closed(CloseReason),
+}
+
+fn cause(reason: &CloseReason) -> &str {
+    match reason {
+        CloseReason::Operator(text) => text,
+        CloseReason::VhostDeleted(_) => "the virtual host is deleted",
+        CloseReason::Shutdown | CloseReason::Maintenance => "the node is stopping",
+    }
 }
 
 /// What a connection was last checked against.
@@ -53,9 +62,14 @@ impl Watch {
             return Err(Revoked::Expired);
         }
         if refreshed {
+            if user.is_unconfirmed() {
+                let minutes = MAX_SILENCE.as_secs() / 60;
+                let text = format!("the authorisation backend has not answered for {minutes} minutes");
+                return Err(Revoked::Closed(CloseReason::Operator(text)));
+            }
             if self.reviews.is_none() {
                 self.reviews = Reviews::of(user);
-            } else if !user.recheck(user.may_enter(broker.metadata(), vhost)) {
+            } else if !user.recheck(user.may_enter(broker.metadata(), vhost), Standing::InUse) {
                 // A directory often decides only on virtual hosts, and allows every resource in them.
                 return Err(Revoked::Closed(CloseReason::Operator(vhost_refused(user, vhost).to_string())));
             }

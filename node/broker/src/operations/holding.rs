@@ -130,7 +130,8 @@ impl Topology {
     }
 
     /// A holding queue needs the permission on its exchange too, since many users have rights to all names that begin
-    /// with `amq.`. Reading a subscriber's queue needs the permissions on its topics.
+    /// with `amq.`. Reading a subscriber's queue needs the permissions on its topics, and the tag `administrator` if the
+    /// queue is private.
     pub(super) async fn check_holder(
         &self,
         user: &Principal,
@@ -138,6 +139,7 @@ impl Topology {
         queue: &Queue,
     ) -> Result<(), BrokerError> {
         if permission == Permission::Read {
+            self.access.check_not_private(user, queue)?;
             self.access.check_subscriptions(user, queue).await?;
         }
         let Some(exchange) = queue.holds_for() else { return Ok(()) };

@@ -7,7 +7,7 @@ use axum::BoxError;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use warren_broker::access::Revoked;
+use warren_broker::access::{Revoked, Watch};
 use warren_metastore::projections::QueueTarget;
 
 use crate::Call;
@@ -21,30 +21,20 @@ pub(crate) fn body<T: Into<Bytes>, E: Into<BoxError>>(
     let broker = Arc::clone(&call.broker);
     let user = Arc::clone(&call.user);
     let account = call.actor().account(broker.metadata());
-    let mut checked_generation = None;
+    let mut watch = Watch::default();
 
-    Body::from_stream(pieces.then(move |piece| {
-        let piece: Result<Bytes, BoxError> = piece.map(Into::into).map_err(Into::into);
-        // A permission check may ask an external authorisation server, so repeat it only after the metadata has
-        // changed.
-        let generation = broker.metadata().projections().generation();
-        let has_changed = checked_generation.replace(generation) != Some(generation);
-        let account = account.clone().filter(|_| has_changed);
-        let queue = queue.clone().filter(|_| has_changed);
-        let broker = Arc::clone(&broker);
-        let user = Arc::clone(&user);
-
-        async move {
-            if user.time_left() == Some(Duration::ZERO) {
-                return Err(BoxError::from(Revoked::Expired));
-            }
-            if let Some(account) = account {
-                account.check(broker.metadata())?;
-            }
-            if let Some(queue) = queue {
-                broker.topology().check_read(&user, &queue.record()).await?;
-            }
-            piece
+    Body::from_stream(pieces.map(move |piece| -> Result<Bytes, BoxError> {
+        if user.time_left() == Some(Duration::ZERO) {
+            return Err(Revoked::Expired.into());
         }
+        if let Some(account) = &account {
+            account.check(broker.metadata())?;
+        }
+        if let Some(queue) = &queue
+            && watch.poll(&broker, &user, &queue.vhost)?
+        {
+            broker.access().recheck_queue(&user, queue)?;
+        }
+        piece.map(Into::into).map_err(Into::into)
     }))
 }

@@ -28,7 +28,7 @@ pub enum Unsendable {
     TooLarge(usize),
     /// It has no valid topic, or is corrupt.
     Unfit,
-    /// No subscription routes it any more, and the user may not read its topic.
+    /// Its subscription is suspended, or has ended and the user may not read its topic.
     Forbidden,
     /// No subscription routes it any more, and a server has yet to say whether the user may read its topic.
     Undecided,

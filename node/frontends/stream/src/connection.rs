@@ -15,6 +15,7 @@ use warren_connection::{
     Blocking, ClientNames, Demand, Gate, OpenConnection, Registration, Slots, close_text, log_client,
 };
 use warren_env::time::Instant;
+use warren_metastore::projections::QueueTarget;
 use warren_net::{Handler, Socket};
 use warren_proto::stream::{Call, Code, FrameWriter, Request, key};
 
@@ -315,11 +316,13 @@ impl Connection {
         }
         let written = self.publishers.by_id.values().map(|publisher| (Permission::Write, &publisher.target));
         let used = written.chain(self.subscriptions.by_id.values().map(|handle| (Permission::Read, &handle.target)));
+        let access = cx.broker.access();
+        let recheck = |permission, target: &QueueTarget| match permission {
+            Permission::Read => access.recheck_queue(&cx.caller.user, target),
+            _ => access.recheck(&cx.caller.user, &cx.caller.vhost, permission, Resource::Queue(&target.name)),
+        };
         let lost = used.filter(|(permission, target)| {
-            let stream = Resource::Queue(&target.name);
-            !metadata.has_queue(target.group)
-                || (changed
-                    && cx.broker.access().recheck(&cx.caller.user, &cx.caller.vhost, *permission, stream).is_err())
+            !metadata.has_queue(target.group) || (changed && recheck(*permission, target).is_err())
         });
         for stream in lost.map(|(_, target)| Arc::clone(&target.name)).collect::<BTreeSet<_>>() {
             self.leave_stream(&stream);

@@ -27,7 +27,12 @@ impl Context {
 
     pub async fn stream(&self, permission: Permission, name: &str) -> Result<Arc<QueueTarget>, Code> {
         self.check(permission, name).await.map_err(code)?;
-        self.broker.topology().stream(&self.caller.vhost, name).await.map_err(code)
+        let stream = self.broker.topology().stream(&self.caller.vhost, name).await.map_err(code)?;
+        // The stream may be the queue of a STOMP subscriber, which needs more than the permission on its name.
+        if permission == Permission::Read {
+            self.broker.topology().check_read(&self.caller.user, &stream.record()).await.map_err(code)?;
+        }
+        Ok(stream)
     }
 
     pub fn list(&self, stream: &str, role: ClientRole) -> ListedClient {

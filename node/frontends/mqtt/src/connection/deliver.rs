@@ -65,6 +65,9 @@ impl Connection {
 
     /// Sends what waits, retained messages first, as far as the window and the output allow.
     pub(super) fn deliver(&mut self) {
+        if self.suspensions.holds_deliveries() {
+            return;
+        }
         self.replay_retained();
         if self.replay.is_pending() {
             return;
@@ -93,8 +96,8 @@ impl Connection {
     /// `None` if this connection cannot take the message.
     fn resend(&mut self, packet_id: u16, fingerprint: u64, container: Bytes) -> Option<()> {
         let message = Message::parse(container).ok()?.into_amqp091();
-        if !self.is_subscribed(&message, SessionQueue::Qos1) && self.may_read_topic(message.routing_key()) != Some(true)
-        {
+        let by_subscription = self.is_permitted_by_subscription(&message, SessionQueue::Qos1);
+        if by_subscription.or_else(|| self.may_read_topic(message.routing_key())) != Some(true) {
             return None;
         }
         let share = self
@@ -103,7 +106,7 @@ impl Connection {
             .iter()
             .find(|share| shared_fingerprint(&share.queue, message.mqtt_attributes()) == fingerprint);
         let share = share.map(|share| Subscription::of_share(share, self.mqtt.settings.translation));
-        let own = self.subscriptions.routing(Keys::of(&message), SessionQueue::Qos1);
+        let own = self.permitted_routing(Keys::of(&message), SessionQueue::Qos1);
         let routing = own.filter(|_| share.is_none()).chain(&share);
 
         let template =
@@ -268,12 +271,8 @@ impl Connection {
         })?;
         let reusable = matches!(message.content(), Content::Amqp091(_)) && message.received_at_ms().is_none();
         let message = message.into_amqp091();
-        if let Source::Own(queue) = source
-            && !self.is_subscribed(&message, queue)
-        {
-            // A mailbox cannot wait for a server. It belongs to this connection, so it has no other user's messages.
-            let can_wait = queue == SessionQueue::Qos1 || self.queues.mailbox().is_none();
-            self.admit_unsubscribed(message.routing_key(), can_wait)?;
+        if let Source::Own(queue) = source {
+            self.admit_message(&message, queue)?;
         }
 
         let settings = &self.mqtt.settings;
@@ -291,7 +290,7 @@ impl Connection {
                 None => (Template::new(&message, std::iter::empty(), Qos::Two, self.version, settings), Some(queue)),
             },
             (Source::Own(queue), None) => {
-                let routing = self.subscriptions.routing(Keys::of(&message), queue);
+                let routing = self.permitted_routing(Keys::of(&message), queue);
                 (Template::new(&message, routing, queue.default_qos(), self.version, settings), None)
             }
         };

@@ -86,6 +86,7 @@ struct Connection {
     /// The queue of a shared subscription has cancelled its consumer.
     detached: bool,
     last_delivery: Option<Box<deliver::Prepared>>,
+    suspensions: state::Suspensions,
     topic_check: state::TopicCheck,
     replay: state::Replay,
 }

@@ -304,6 +304,7 @@ impl Connection {
             assignments: Default::default(),
             detached: false,
             last_delivery: None,
+            suspensions: Default::default(),
             topic_check: Default::default(),
             replay: Default::default(),
             mqtt,

@@ -159,9 +159,4 @@ impl Connection {
     pub(super) fn session_queue(&self, name: &str) -> Option<SessionQueue> {
         SessionQueue::BOTH.into_iter().find(|queue| queue.name(&self.client_id) == name)
     }
-
-    /// Every queue that the client gets messages from, some of them twice.
-    pub(super) fn consumed(&self) -> impl Iterator<Item = &Arc<QueueTarget>> {
-        self.session.consumed().map(|(_, queue)| queue).chain(self.queues.iter())
-    }
 }

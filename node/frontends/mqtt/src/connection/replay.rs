@@ -25,6 +25,7 @@ impl Connection {
         }
 
         let subscription = self.subscriptions.get(filter).map(|(subscription, _)| subscription.clone());
+        let subscription = subscription.filter(|subscription| !self.suspensions.has_subscription(subscription));
         while let (Some(subscription), Some(container)) = (&subscription, self.replay.front()) {
             let live =
                 retained::parse(container).filter(|message| message.expires_at_ms().is_none_or(|at| at > now_ms()));

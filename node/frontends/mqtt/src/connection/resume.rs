@@ -110,7 +110,11 @@ impl Connection {
         self.queues.resume(queues);
         self.load_subscriptions()?;
         for queue in &consumed {
-            self.consume(queue).await?;
+            // A member that is about to be suspended would only take messages from its group and return them.
+            let share = self.record.shares().iter().find(|share| *share.queue == *queue.name);
+            if share.is_none_or(|share| self.may_read_topic(self.key_of(share).as_bytes()) != Some(false)) {
+                self.consume(queue).await?;
+            }
         }
         Ok(survived && intact)
     }

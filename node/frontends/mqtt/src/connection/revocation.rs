@@ -1,102 +1,132 @@
 //! Keeps a message from a user who may no longer read its topic.
 //!
 //! A session outlives the check of its SUBSCRIBE: permissions change, and another user may resume it. So all
-//! subscriptions are checked again after each resume and each change, and the forbidden ones end. Their messages may
-//! still be in the session's queue, so a message that no subscription routes is checked by its own topic.
+//! subscriptions are reviewed after each resume and each change. MQTT cannot tell a client that a subscription has
+//! ended, so a forbidden one is only *suspended*: it keeps its binding, and delivers nothing until it is permitted again.
+//!
+//! | the user may not read | effect |
+//! |---|---|
+//! | the exchange or the topic of a subscription | Its messages are rejected, since they share a queue with others. |
+//! | the topic or the queue of a shared subscription | The member stops consuming, and the group keeps its messages. |
+//! | one of the session's own queues | All deliveries wait, and no message is lost. |
+//!
+//! The messages of a subscription that has ended may still be in the session's queue, so a message that no subscription
+//! routes is checked by its own topic.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use warren_broker::BrokerError;
+use warren_broker::access::{Permission, Resource, Standing};
 use warren_connection::log_client;
-use warren_metastore::records::{Binding, DestinationKind};
+use warren_metastore::records::MqttShare;
 use warren_proto::message::{KeysHeader, Message};
 
 use super::Connection;
-use super::subscribe::{Changes, FILTERS_PER_COMMAND};
+use super::state::Refusals;
 use crate::encoder::Unsendable;
 use crate::fault::Fault;
 use crate::filter::Keys;
 use crate::subscriptions::{SessionQueue, Subscription};
 
-impl Connection {
-    /// Whether [`end_forbidden_subscriptions`](Self::end_forbidden_subscriptions) has to run after a reported change.
-    pub(super) fn may_have_forbidden_subscriptions(&self) -> bool {
-        let user = &self.caller.user;
-        let is_review = self.publisher.has_backend() && user.revision() > 0;
-        if !is_review {
-            return !self.subscriptions.is_empty() || !self.record.shares().is_empty();
-        }
+fn standing(is_suspended: bool) -> Standing {
+    if is_suspended { Standing::Withdrawn } else { Standing::InUse }
+}
 
-        // The periodic review asks the backend in the background, so that its outage neither holds nor closes the
-        // connection. A refusal is reported as another change.
-        let settings = &self.mqtt.settings;
-        let access = self.mqtt.broker.access();
-        let own = self.subscriptions.iter().map(|(subscription, _)| subscription.binding_key());
-        let shared =
-            self.record.shares().iter().map(|share| Subscription::of_share(share, settings.translation).binding_key());
-        own.chain(shared).any(|key| {
-            access.recheck_subscription(user, &self.caller.vhost, &settings.exchange, key.as_bytes()).is_err()
-        })
+impl Connection {
+    /// Whether the session has anything that a [review](Self::review_subscriptions) could suspend.
+    pub(super) fn has_anything_to_read(&self) -> bool {
+        self.queues.iter().next().is_some() || !self.record.shares().is_empty()
     }
 
-    /// Ends the subscriptions that the user could not make now. The connection stays open for the others. A backend
-    /// that does not answer closes the connection instead, so that its outage costs no subscription or message.
-    pub(super) async fn end_forbidden_subscriptions(&mut self) -> Result<(), Fault> {
-        let own: Vec<(Subscription, Arc<[u8]>)> = self.subscriptions.iter().cloned().collect();
-        let mut forbidden = Vec::new();
-        for (subscription, arguments) in own {
-            if self.is_forbidden(&subscription).await? {
-                forbidden.push((subscription, arguments));
+    /// Suspends the subscriptions that the user could not make now, and resumes the others.
+    pub(super) async fn review_subscriptions(&mut self) -> Result<(), Fault> {
+        let mut refusals = Refusals { keys: self.refused_keys().await?, ..Refusals::default() };
+        for queue in self.queues.iter().filter(|queue| !self.review_queue(&queue.name)) {
+            refusals.queues.insert(queue.name.to_string());
+            refusals.has_own_queue = true;
+        }
+        for share in self.record.shares() {
+            if !self.review_queue(&share.queue) {
+                refusals.queues.insert(share.queue.clone());
+            }
+            if refusals.queues.contains(&share.queue) || refusals.keys.contains(&self.key_of(share)) {
+                refusals.shares.insert(share.queue.clone());
             }
         }
-        let mut forbidden_shares = Vec::new();
+        self.suspensions.replace(refusals);
+
         for share in self.record.shares().to_vec() {
-            if self.is_forbidden(&Subscription::of_share(&share, self.mqtt.settings.translation)).await? {
-                forbidden_shares.push(share.queue);
+            match (self.suspensions.has_share(&share.queue), self.session.has_consumer(share.queue.as_bytes())) {
+                (true, true) => self.suspend_share(&share.queue),
+                (false, false) => self.detached = true,
+                (true, false) | (false, true) => {}
             }
-        }
-        if forbidden.is_empty() && forbidden_shares.is_empty() {
-            return Ok(());
-        }
-
-        self.finish_earlier_packets().await?;
-        let mut writes = Vec::new();
-        for (subscription, arguments) in forbidden {
-            self.forget_subscription(&subscription.filter);
-            let binding = Binding {
-                vhost: Arc::clone(&self.caller.vhost),
-                source: self.mqtt.settings.exchange.as_str().into(),
-                destination_kind: DestinationKind::Queue,
-                destination: subscription.queue().name(&self.client_id).into(),
-                key: subscription.binding_key().into_bytes().into(),
-                arguments,
-            };
-            writes.push(binding.delete());
-        }
-        for chunk in writes.chunks(FILTERS_PER_COMMAND) {
-            self.apply(Changes::of(chunk.to_vec())).await?;
-        }
-
-        // Each command also saves the session's record, which must list exactly the groups that it is a member of.
-        for chunk in forbidden_shares.chunks(FILTERS_PER_COMMAND) {
-            let writes = chunk.iter().filter_map(|queue| self.remove_share(queue)).collect();
-            self.apply(Changes::of(writes)).await?;
         }
         Ok(())
     }
 
-    /// Logs the refusal, because MQTT has no packet that tells a client of a subscription's end.
-    async fn is_forbidden(&mut self, subscription: &Subscription) -> Result<bool, Fault> {
-        let Err(refusal) = self.ask_backend(subscription.binding_key().as_bytes()).await? else { return Ok(false) };
+    /// The binding key of a shared subscription.
+    pub(super) fn key_of(&self, share: &MqttShare) -> String {
+        Subscription::of_share(share, self.mqtt.settings.translation).binding_key()
+    }
+
+    /// The binding keys of the session's subscriptions that the user may not read.
+    async fn refused_keys(&mut self) -> Result<BTreeSet<String>, Fault> {
+        let own = self.subscriptions.iter().map(|(subscription, _)| subscription.binding_key());
+        let keys: BTreeSet<String> = own.chain(self.record.shares().iter().map(|share| self.key_of(share))).collect();
+
+        // A resumed session waits for its backend, which has granted nothing yet. If the backend does not answer, the
+        // connection is closed, so that the outage costs no message. Later reviews ask in the background.
+        let must_wait = self.publisher.has_backend() && self.caller.user.revision() == 0;
+        let mut refused = BTreeSet::new();
+        for key in keys {
+            let standing = standing(self.suspensions.has_key(&key));
+            let outcome = if must_wait {
+                self.ask_backend(key.as_bytes()).await?
+            } else {
+                let caller = &self.caller;
+                let exchange = &self.mqtt.settings.exchange;
+                let access = self.mqtt.broker.access();
+                access.review_subscription(&caller.user, &caller.vhost, exchange, key.as_bytes(), standing)
+            };
+
+            self.log_change(&key, standing, &outcome);
+            if outcome.is_err() {
+                refused.insert(key);
+            }
+        }
+        Ok(refused)
+    }
+
+    /// Whether the user may read a queue.
+    fn review_queue(&self, name: &str) -> bool {
+        let standing = standing(self.suspensions.has_queue(name));
+        let caller = &self.caller;
+        let access = self.mqtt.broker.access();
+        let outcome = access.review(&caller.user, &caller.vhost, Permission::Read, Resource::Queue(name), standing);
+        self.log_change(name, standing, &outcome);
+        outcome.is_ok()
+    }
+
+    /// Only the log can tell of a suspension. `subject` is a binding key or the name of a queue.
+    fn log_change(&self, subject: &str, before: Standing, outcome: &Result<(), BrokerError>) {
         let client = self.registration.client();
-        log_client!(
-            warn,
-            client,
-            client_id = &*self.client_id,
-            reason = refusal.to_string(),
-            "MQTT subscription ended"
-        );
-        Ok(true)
+        let client_id = &*self.client_id;
+        match (before, outcome) {
+            (Standing::InUse, Err(refusal)) => {
+                log_client!(
+                    warn,
+                    client,
+                    client_id = client_id,
+                    reason = refusal.to_string(),
+                    "MQTT subscription suspended"
+                );
+            }
+            (Standing::Withdrawn, Ok(())) => {
+                log_client!(info, client, client_id = client_id, permitted = subject, "MQTT subscription resumed");
+            }
+            (Standing::InUse, Ok(())) | (Standing::Withdrawn, Err(_)) => {}
+        }
     }
 
     async fn ask_backend(&mut self, key: &[u8]) -> Result<Result<(), BrokerError>, Fault> {
@@ -106,18 +136,38 @@ impl Connection {
         Ok(access.ask_subscription(&caller.user, &caller.vhost, &self.mqtt.settings.exchange, key).await?)
     }
 
-    /// Whether a current subscription accounts for a message in one of the session's own queues.
-    pub(super) fn is_subscribed(&self, message: &Message, queue: SessionQueue) -> bool {
-        let keys = Keys::of(message);
-        let is_routed = |keys: Keys<'_>| self.subscriptions.routing(keys, queue).next().is_some();
-        let is_shared = |queue: &str| self.record.has_share(queue);
-        // A subscription that has moved to the other queue with a new QoS still covers its earlier messages.
-        let is_covered = || self.subscriptions.iter().any(|(other, _)| other.filter.routes(keys));
+    /// The subscriptions that route a message to one of the session's own queues, without the suspended ones.
+    pub(super) fn permitted_routing(&self, keys: Keys<'_>, queue: SessionQueue) -> impl Iterator<Item = &Subscription> {
+        self.subscriptions.routing(keys, queue).filter(|subscription| !self.suspensions.has_subscription(subscription))
+    }
 
-        is_routed(keys)
-            || message.mqtt_share().is_some_and(is_shared)
-            || message.keys_in(KeysHeader::Cc).is_ok_and(|copies| copies.map(Keys::routing_only).any(is_routed))
-            || is_covered()
+    /// Whether the subscriptions that account for a message in one of the session's own queues let it pass. `None` if
+    /// no current subscription accounts for it.
+    pub(super) fn is_permitted_by_subscription(&self, message: &Message, queue: SessionQueue) -> Option<bool> {
+        if let Some(share) = message.mqtt_share().filter(|share| self.record.has_share(share)) {
+            return Some(!self.suspensions.has_share(share));
+        }
+
+        let keys = Keys::of(message);
+        let by_key = self.is_any_permitted(self.subscriptions.routing(keys, queue));
+        if by_key == Some(true) {
+            return by_key;
+        }
+
+        let copies = message.keys_in(KeysHeader::Cc).into_iter().flatten().map(Keys::routing_only);
+        let by_copy = self.is_any_permitted(copies.flat_map(|keys| self.subscriptions.routing(keys, queue)));
+        by_copy.or(by_key).or_else(|| {
+            // A subscription that has moved to the other queue with a new QoS still covers its earlier messages.
+            let all = self.subscriptions.iter().map(|(subscription, _)| subscription);
+            self.is_any_permitted(all.filter(|subscription| subscription.filter.routes(keys)))
+        })
+    }
+
+    /// `None` if there is no subscription.
+    fn is_any_permitted<'a>(&self, subscriptions: impl Iterator<Item = &'a Subscription>) -> Option<bool> {
+        let mut subscriptions = subscriptions.peekable();
+        subscriptions.peek()?;
+        Some(subscriptions.any(|subscription| !self.suspensions.has_subscription(subscription)))
     }
 
     /// Whether the user may read a topic; `None` if a server has yet to say.
@@ -128,28 +178,37 @@ impl Connection {
         answered.or_else(|| self.mqtt.broker.access().may_subscribe(&caller.user, &caller.vhost, exchange, key))
     }
 
-    /// Decides on a message that no subscription accounts for. One that cannot wait for a server is admitted.
-    pub(super) fn admit_unsubscribed(&mut self, key: &[u8], can_wait: bool) -> Result<(), Unsendable> {
-        match self.may_read_topic(key) {
-            None if can_wait => {
+    /// Decides whether the client may get a message from one of the session's own queues.
+    pub(super) fn admit_message(&mut self, message: &Message, queue: SessionQueue) -> Result<(), Unsendable> {
+        let key = message.routing_key();
+        let is_permitted = match self.is_permitted_by_subscription(message, queue).or_else(|| self.may_read_topic(key))
+        {
+            Some(is_permitted) => is_permitted,
+            // A mailbox cannot wait for a server. It has only what this connection's subscriptions have collected,
+            // which the user may read unless one of them was suspended.
+            None if queue == SessionQueue::Qos0 && self.queues.mailbox().is_some() => {
+                !self.suspensions.has_had_refusal()
+            }
+            None => {
                 self.topic_check.ask(key);
-                Err(Unsendable::Undecided)
+                return Err(Unsendable::Undecided);
             }
-            None | Some(true) => Ok(()),
-            Some(false) => {
-                if self.mqtt.warnings.withheld.is_due() {
-                    let user = &*self.caller.user.name;
-                    let key = &*String::from_utf8_lossy(key);
-                    tracing::warn!(
-                        client_id = &*self.client_id,
-                        user,
-                        key,
-                        "MQTT message withheld: no read permission for its topic"
-                    );
-                }
-                Err(Unsendable::Forbidden)
-            }
+        };
+        if is_permitted {
+            return Ok(());
         }
+
+        if self.mqtt.warnings.withheld.is_due() {
+            let user = &*self.caller.user.name;
+            let key = &*String::from_utf8_lossy(key);
+            tracing::warn!(
+                client_id = &*self.client_id,
+                user,
+                key,
+                "MQTT message withheld: no read permission for its topic"
+            );
+        }
+        Err(Unsendable::Forbidden)
     }
 
     /// Asks the backend about the topic for which deliveries wait.

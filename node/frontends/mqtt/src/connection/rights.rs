@@ -41,8 +41,8 @@ impl Mqtt {
             self.broker.access().check(user, vhost, permission, Resource::Queue(&queue.name)).await?;
         }
 
-        // The session's own user may resume it whatever its permissions are now, and then loses the forbidden
-        // subscriptions. Another user must not be able to cause that loss.
+        // The session's own user may resume it whatever its topic permissions are now, and then loses the messages of
+        // the forbidden subscriptions. Another user must not be able to cause that loss.
         if permission == Permission::Read && record.user != *user.name {
             self.check_subscriptions(user, vhost, client_id, &record.shares).await?;
         }

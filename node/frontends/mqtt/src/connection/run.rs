@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-use warren_broker::access::{Permission, Resource, Revoked};
+use warren_broker::access::Revoked;
 use warren_broker::events::Attributed;
 use warren_broker::intake::{Held, LARGE};
 use warren_broker::mqtt::client_ids::Takeover;
@@ -56,7 +56,7 @@ impl Connection {
             // Socket readiness does not yield to other tasks by itself.
             self.transport.cooperate().await;
             let writing = throttled || self.transport.has_output();
-            let stalled = !self.has_room() || self.replay.is_pending();
+            let stalled = !self.has_room() || self.replay.is_pending() || self.suspensions.holds_deliveries();
             let reads_ahead = !reading && self.may_read_ahead();
             // While a PUBLISH waits for this node's routing metadata to catch up, do not watch the socket for a hangup:
             // the PUBLISH has to wait even if the client is gone. `tick_held` checks for a hangup on each tick instead.
@@ -303,11 +303,9 @@ impl Connection {
 
     /// Ends a batch. Returns whether deliveries stopped for lack of room in the output.
     async fn flush(&mut self) -> Result<bool, Fault> {
-        while self.check_access()? {
-            Box::pin(self.end_forbidden_subscriptions()).await?;
-        }
-        if std::mem::take(&mut self.detached) {
-            Box::pin(self.reattach_shares()).await?;
+        let has_changed = self.check_access()?;
+        if has_changed || self.detached {
+            Box::pin(self.apply_permissions(has_changed)).await?;
         }
         self.write_acks();
         self.deliver();
@@ -320,8 +318,8 @@ impl Connection {
                 Box::pin(self.check_topic()).await?;
             }
             // Permissions may have changed during the wait, and later messages may have reached the mailbox.
-            while self.check_access()? {
-                Box::pin(self.end_forbidden_subscriptions()).await?;
+            if self.check_access()? {
+                Box::pin(self.apply_permissions(true)).await?;
             }
             self.write_acks();
             self.deliver();
@@ -336,6 +334,21 @@ impl Connection {
         let throttled = !self.has_room() && !self.transport.is_muted();
         write_or_mute(&mut self.transport);
         Ok(throttled)
+    }
+
+    /// Reviews the subscriptions if permissions have changed, and attaches to the shared ones that lack a consumer. Both
+    /// steps can wait, so they are repeated until the permissions have stayed the same.
+    async fn apply_permissions(&mut self, mut has_changed: bool) -> Result<(), Fault> {
+        while has_changed || self.detached {
+            if has_changed {
+                self.review_subscriptions().await?;
+            }
+            if std::mem::take(&mut self.detached) {
+                self.reattach_shares().await?;
+            }
+            has_changed = self.check_access()?;
+        }
+        Ok(())
     }
 
     /// Returns whether to read from the client.
@@ -364,18 +377,9 @@ impl Connection {
         match self.registration.check_access(&self.caller) {
             Ok(false) => Ok(false),
             Ok(true) => {
-                let access = self.mqtt.broker.access();
-                for queue in self.consumed() {
-                    access.recheck(
-                        &self.caller.user,
-                        &self.caller.vhost,
-                        Permission::Read,
-                        Resource::Queue(&queue.name),
-                    )?;
-                }
                 self.last_delivery = None;
                 self.topic_check.clear();
-                Ok(self.may_have_forbidden_subscriptions())
+                Ok(self.has_anything_to_read())
             }
             Err(Revoked::Closed(reason)) => Err(forced(&self.mqtt.broker, reason)),
             Err(expired @ Revoked::Expired) => Err(Fault::new(Reason::MAXIMUM_CONNECT_TIME, expired)),

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use warren_broker::BrokerError;
 use warren_broker::access::Permission;
 use warren_broker::mqtt::mailbox;
+use warren_broker::{BrokerError, Settlement};
 use warren_metastore::machine::Write;
 use warren_metastore::projections::QueueTarget;
 use warren_metastore::records::{Conversion, MqttShare, Queue, QueueKind};
@@ -62,6 +62,8 @@ impl Connection {
         }
 
         let writes = self.declare_group(&share).await?;
+        self.permit_again(&self.key_of(&share));
+        self.suspensions.permit_share(&share.queue);
         let pattern = Subscription::of_share(&share, self.mqtt.settings.translation).filter.pattern;
         self.mqtt.warn_of_literal_star(&self.client_id, filter, &pattern);
         if options.qos == Qos::Two && self.record.is_persistent() {
@@ -84,14 +86,17 @@ impl Connection {
         // Check the configure permission again: the last member to leave deletes the queue, and another user may have
         // resumed the session since it subscribed.
         self.check_queue(Permission::Configure, queue).await?;
-        Ok(self.remove_share(queue))
+        let share = self.record.remove_share(queue);
+        self.detach(queue);
+        Ok(share.map(|share| share.leave(&self.caller.vhost, &self.client_id)))
     }
 
-    /// Leaves a shared subscription without a check of permissions. Returns the write that removes the member.
-    pub(super) fn remove_share(&mut self, queue: &str) -> Option<Write> {
-        let share = self.record.remove_share(queue)?;
+    /// Stops consuming for a member that stays in its group, and gives back the messages that the client has not had.
+    pub(super) fn suspend_share(&mut self, queue: &str) {
         self.detach(queue);
-        Some(share.leave(&self.caller.vhost, &self.client_id))
+        for delivery_tag in self.backlog.take_waiting(queue) {
+            self.settle(delivery_tag, Settlement::Requeue { failed: false });
+        }
     }
 
     /// The queues of the shared subscriptions that have a consumer.
@@ -178,7 +183,8 @@ impl Connection {
                 || self.queue_of(share).is_some_and(|queue| self.must_change(&queue, share))
                 || self.lacks_replicas(share)
         };
-        for share in self.record.shares().iter().filter(is_due).cloned().collect::<Vec<_>>() {
+        let permitted = self.record.shares().iter().filter(|share| !self.suspensions.has_share(&share.queue));
+        for share in permitted.filter(is_due).cloned().collect::<Vec<_>>() {
             self.attach_share(&share).await?;
         }
         Ok(())

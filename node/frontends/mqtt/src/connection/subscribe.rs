@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use warren_broker::access::Permission;
 use warren_broker::error::no_exchange;
 use warren_broker::operations::BindingSpec;
 use warren_connection::unless_departed;
@@ -19,7 +20,7 @@ use crate::subscriptions::{SessionQueue, Subscription, shared_queue};
 use crate::transport::write_or_mute;
 
 /// These keep a command within the metadata store's size limit.
-pub(super) const FILTERS_PER_COMMAND: usize = 64;
+const FILTERS_PER_COMMAND: usize = 64;
 const MAX_FILTER_BYTES: usize = 4096;
 
 #[derive(Default)]
@@ -27,13 +28,6 @@ pub struct Changes {
     pub writes: Vec<Write>,
     /// The session's own queues to consume once they are written.
     queues: Vec<Arc<str>>,
-}
-
-impl Changes {
-    /// Writes that create no queue.
-    pub fn of(writes: Vec<Write>) -> Self {
-        Changes { writes, queues: Vec::new() }
-    }
 }
 
 impl Connection {
@@ -146,6 +140,7 @@ impl Connection {
         };
         drop(asking);
         checked?;
+        self.permit_again(&new.binding_key());
         self.mqtt.warn_of_literal_star(&self.client_id, filter, &new.filter.pattern);
 
         let old = self.subscriptions.get(&new.filter).map(|(old, _)| old.clone());
@@ -169,6 +164,12 @@ impl Connection {
             self.replay.request(new.filter);
         }
         Ok(Reason(options.qos as u8))
+    }
+
+    /// Resumes the subscriptions with a binding key that a SUBSCRIBE was just allowed, ahead of the next review.
+    pub(super) fn permit_again(&mut self, key: &str) {
+        self.suspensions.permit_key(key);
+        self.last_delivery = None;
     }
 
     fn parse_filter(&self, filter: &str) -> Filter {
@@ -219,16 +220,11 @@ impl Connection {
         let wanted = self.parse_filter(filter);
         let filter = self.subscriptions.get(&wanted).map_or(wanted, |(old, _)| old.filter.clone());
         let binding = self.stored_binding(&filter).await?;
-        self.forget_subscription(&filter);
-        Ok(binding.map(|binding| binding.delete()))
-    }
-
-    /// The caller deletes the binding.
-    pub(super) fn forget_subscription(&mut self, filter: &Filter) {
-        self.subscriptions.remove(filter);
+        self.subscriptions.remove(&filter);
         if self.record.is_persistent() {
             self.replay.note_unsubscribe();
         }
+        Ok(binding.map(|binding| binding.delete()))
     }
 
     pub(super) async fn apply(&mut self, Changes { mut writes, queues }: Changes) -> Result<(), Fault> {
@@ -250,7 +246,13 @@ impl Connection {
     async fn stored_binding(&mut self, filter: &Filter) -> Result<Option<Binding>, Fault> {
         let stored = self.subscriptions.get(filter).map(|(old, arguments)| (old.clone(), Arc::clone(arguments)));
         let Some((old, arguments)) = stored else { return Ok(None) };
-        self.binding(&old, old.queue().name(&self.client_id), arguments).await.map(Some)
+        let queue = old.queue().name(&self.client_id);
+        // A client may give up a suspended subscription, although it lacks the permission to make that binding.
+        if self.suspensions.has_subscription(&old) {
+            self.check_queue(Permission::Write, &queue).await?;
+            return self.plan_binding(&old, queue, arguments).map(|(_, binding)| Some(binding));
+        }
+        self.binding(&old, queue, arguments).await.map(Some)
     }
 
     /// The binding of a subscription, if the user may add and remove it.

@@ -75,7 +75,9 @@ impl Connection {
             self.timer.stay_busy();
             return Ok(());
         }
-        let expects_change = self.session.needs_tick() || self.record.deferred().is_some();
+        // No event announces a corrected permission.
+        let expects_change =
+            self.session.needs_tick() || self.record.deferred().is_some() || self.suspensions.awaits_grant();
         self.timer.back_off(expects_change);
         self.last_publish = None;
         self.last_delivery = None;

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use warren_broker::access::Standing;
 use warren_broker::feature_flags::Release;
 use warren_broker::operations::{BindingSpec, QueueDeclared};
 use warren_broker::{ConsumerSpec, SessionEvent};
@@ -26,6 +27,8 @@ pub struct Subscription {
     pub id: Option<Box<str>>,
     pub ack: AckMode,
     queue: String,
+    /// Whether the broker has named the queue for this subscription, which may then read it although it is private.
+    owns_queue: bool,
     /// Whether it was made with `durable:true`, at a `/topic` or an `/exchange`.
     is_durable: bool,
     /// The exchange and the key with which it has bound its queue.
@@ -73,7 +76,10 @@ impl Connection {
         let (exchange, key) = destination.address(&self.stomp.settings.topic_exchange);
         let binding = (!exchange.is_empty()).then(|| Box::new((exchange.to_owned(), key.to_owned())));
         let is_durable = binding.is_some() && arguments::durable(headers) == Some(true);
-        let subscription = Subscription { id: id.map(Box::from), ack, queue: queue.clone(), is_durable, binding };
+        let owns_queue = matches!(destination, Destination::Topic(_) | Destination::Exchange { .. })
+            && arguments::name(headers, "x-queue-name")?.is_none();
+        let subscription =
+            Subscription { id: id.map(Box::from), ack, queue: queue.clone(), owns_queue, is_durable, binding };
         let started = match self.bind(&destination, &queue).await {
             Ok(()) => self.consume(tag.into(), subscription, &table).await,
             Err(fault) => Err(fault),
@@ -144,8 +150,14 @@ impl Connection {
         }
         let queue = self.declare(arguments::temporary_queue()).await?.name;
         let name = ShortStr::truncated(&queue);
-        let subscription =
-            Subscription { id: Some(destination.into()), ack: AckMode::Auto, queue, is_durable: false, binding: None };
+        let subscription = Subscription {
+            id: Some(destination.into()),
+            ack: AckMode::Auto,
+            queue,
+            owns_queue: true,
+            is_durable: false,
+            binding: None,
+        };
         self.consume(tag, subscription, &FieldTable::new()).await?;
         self.catch_up(None).map(|()| name)
     }
@@ -156,7 +168,13 @@ impl Connection {
         if self.subscriptions.len() >= limit {
             return Err(Fault::TooManySubscriptions { limit });
         }
-        let finding = self.stomp.broker.topology().queue_to_read(&self.caller, &subscription.queue);
+        let topology = self.stomp.broker.topology();
+        let finding = async {
+            match subscription.owns_queue {
+                true => topology.own_queue_to_read(&self.caller, &subscription.queue).await,
+                false => topology.queue_to_read(&self.caller, &subscription.queue).await,
+            }
+        };
         let finding = unless_departed(self.socket.abandoned(), finding);
         let target = self.socket.while_waiting(finding).await.ok_or(Fault::Left)??;
         if target.kind != QueueKind::Stream
@@ -232,11 +250,16 @@ impl Connection {
         let user = &self.caller.user;
         let vhost = &self.caller.vhost;
         let refused = self.session.consumed().filter_map(|(tag, queue)| {
-            let binding = self.subscriptions.get(tag).and_then(|subscription| subscription.binding.as_deref());
-            let recheck_binding = |(exchange, key): &(String, String)| {
-                access.recheck_subscription(user, vhost, exchange, key.as_bytes()).err()
+            let subscription = self.subscriptions.get(tag);
+            let of_queue = match subscription.is_some_and(|subscription| subscription.owns_queue) {
+                true => access.recheck_own_queue(user, queue),
+                false => access.recheck_queue(user, queue),
             };
-            let error = access.recheck_queue(user, queue).err().or_else(|| binding.and_then(recheck_binding))?;
+            let binding = subscription.and_then(|subscription| subscription.binding.as_deref());
+            let recheck_binding = |(exchange, key): &(String, String)| {
+                access.review_subscription(user, vhost, exchange, key.as_bytes(), Standing::InUse).err()
+            };
+            let error = of_queue.err().or_else(|| binding.and_then(recheck_binding))?;
             Some((tag.clone(), error.to_string()))
         });
         for (tag, reason) in refused.collect::<Vec<_>>() {

@@ -208,6 +208,14 @@ impl Reader<'_> {
             Reader::User(user) => broker.access().check(user, vhost, Permission::Read, resource).await.is_ok(),
         }
     }
+
+    async fn may_read_queue(self, broker: &Broker, queue: &QueueTarget) -> bool {
+        match self {
+            Reader::Nobody => false,
+            Reader::Operator => true,
+            Reader::User(user) => broker.topology().check_read(user, &queue.record()).await.is_ok(),
+        }
+    }
 }
 
 /// Lists the findings, sorted by urgency and then by queue depth. A finding quotes parts of messages only if `reader`
@@ -240,14 +248,10 @@ pub async fn list(
     let retry_loops = retries::loops(&report);
     for queue in &targets {
         if let Some(found) = retry_loops.get(&queue.group.0) {
-            items.push(retries::finding(
-                found,
-                queue,
-                reader.may_read(broker, &queue.vhost, Resource::Queue(&queue.name)).await,
-            ));
+            items.push(retries::finding(found, queue, reader.may_read_queue(broker, queue).await));
         }
         if let Some(found) = loops.get(&queue.group.0) {
-            items.push(found.finding(queue, reader.may_read(broker, &queue.vhost, Resource::Queue(&queue.name)).await));
+            items.push(found.finding(queue, reader.may_read_queue(broker, queue).await));
         }
     }
 

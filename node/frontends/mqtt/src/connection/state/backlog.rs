@@ -82,6 +82,14 @@ impl Backlog {
         self.oversized.retain(|message| message.consumer_tag != tag);
     }
 
+    /// Removes the waiting deliveries of a consumer that has ended, and returns their delivery tags.
+    pub fn take_waiting(&mut self, tag: &str) -> Vec<u64> {
+        let of_consumer = self.waiting.iter().filter(|delivery| delivery.tag == tag);
+        let taken = of_consumer.map(|delivery| delivery.delivery_tag).collect();
+        self.waiting.retain(|delivery| delivery.tag != tag);
+        taken
+    }
+
     pub fn shrink(&mut self) {
         self.waiting.shrink_to_fit();
     }
