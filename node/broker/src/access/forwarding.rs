@@ -36,6 +36,13 @@ pub fn is_subscriber_name(queue: &str) -> bool {
     SUBSCRIBER_QUEUES.iter().any(|prefix| queue.starts_with(prefix))
 }
 
+impl Names {
+    /// Whether a subscriber's queue may have one of these names.
+    pub fn may_be_of_subscribers(&self) -> bool {
+        SUBSCRIBER_QUEUES.iter().any(|prefix| self.may_begin_with(prefix))
+    }
+}
+
 impl Access {
     /// Checks that the user may have messages forwarded to an exchange. `key` is `None` if they keep their own routing
     /// keys, which can be any: a publisher adds keys with `CC`.
@@ -171,8 +178,7 @@ impl Access {
         }
 
         // A subscriber's queue can hold any topic, and the permission on its name does not cover those topics.
-        let has_subscribers = SUBSCRIBER_QUEUES.iter().any(|prefix| names.may_begin_with(prefix))
-            || queues.iter().any(|queue| is_stomp_subscription(queue));
+        let has_subscribers = names.may_be_of_subscribers() || queues.iter().any(|queue| is_stomp_subscription(queue));
         if permission == Permission::Read && has_subscribers {
             for exchange in self.exchanges_among(vhost, &Names::all()) {
                 if exchange.kind == ExchangeKind::Topic && !exchange.internal {

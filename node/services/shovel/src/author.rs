@@ -10,7 +10,7 @@ use warren_broker::error::LoopbackRule;
 use warren_broker::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use warren_broker::{Broker, BrokerError, LoopbackPolicy};
 use warren_client::Uri;
-use warren_metastore::records::{Hold, Invalid, Parameter, Policy, QueueKind, Stored, UpstreamQueue};
+use warren_metastore::records::{ApplyTo, Hold, Invalid, Parameter, Policy, QueueKind, Stored, UpstreamQueue};
 use warren_proto::amqp091::FieldValue;
 use warren_proto::ids::Reference;
 
@@ -45,10 +45,17 @@ pub enum Forbidden {
     OfLocalEnd { cause: BrokerError },
     #[error("only administrators may forward from queue '{0}', which belongs to a subscriber or an exchange")]
     ReservedQueue(String),
+    #[error(
+        "policy '{0}' could federate the queues of MQTT or STOMP subscribers from this cluster: narrow its pattern, or \
+         name yourself in the upstream's URI"
+    )]
+    Subscribers(String),
     #[error("forwarding messages with another user's user_id requires the {IMPERSONATOR} tag")]
     UserId,
     #[error("an element that sets queue or exchange needs a uri of its own, unless an administrator writes it")]
     BorrowedLogin,
+    #[error("a set gives this upstream another login, so only an administrator may change its queue or exchange")]
+    LoginOfSet,
     #[error(
         "queue '{0}' was filled with another login, and would be drained to the new destination: delete the shovel, \
          and define it again once that queue is gone"
@@ -82,7 +89,13 @@ impl Author<'_> {
             return Err(Forbidden::Move);
         }
 
-        let parameters = self.parameters_with(Some(draft))?;
+        let mut parameters = self.parameters()?;
+        if **component == *UPSTREAM && redirects_login_of_set(&parameters, draft) {
+            return Err(Forbidden::LoginOfSet);
+        }
+        parameters.retain(|stored| stored.component != *component || stored.name != *name);
+        parameters.push(Stored { record: draft.clone(), create_revision: Reference(0), mod_revision: Reference(0) });
+
         let upstreams = Upstreams::new(&parameters);
         if **component == *UPSTREAM {
             self.check_upstream(value).await?;
@@ -94,12 +107,14 @@ impl Author<'_> {
 
         // The links of existing policies start at once, and publish whatever the upstream gives them.
         for policy in Policy::list(&self.broker.metadata().tree(), self.vhost)? {
-            let is_fed = if **component == *UPSTREAM {
-                upstreams.iter().flat_map(|all| all.select(&policy.definition)).any(|(selected, _)| *selected == **name)
-            } else {
-                policy.definition.get(UPSTREAM_SET).is_some_and(|set| *set == **name)
-            };
-            if is_fed {
+            let mut selected = upstreams.as_ref().map(|all| all.select(&policy.definition)).unwrap_or_default();
+            if **component == *UPSTREAM {
+                selected.retain(|(upstream, _)| **upstream == **name);
+            } else if policy.definition.get(UPSTREAM_SET).is_none_or(|set| *set != **name) {
+                selected.clear();
+            }
+            selected.iter().try_for_each(|(_, definition)| self.check_subscribers(&policy, definition))?;
+            if !selected.is_empty() {
                 let checked = self.broker.access().check_federated(self.user, &policy).await;
                 checked.map_err(|cause| Forbidden::Federated { policy: policy.name.to_string(), cause })?;
             }
@@ -109,10 +124,11 @@ impl Author<'_> {
 
     /// Checks the upstreams that a policy selects. The broker checks the queues and exchanges that the policy federates.
     pub async fn check_policy(&self, policy: &Policy) -> Checked {
-        let parameters = self.parameters_with(None)?;
+        let parameters = self.parameters()?;
         let selected = Upstreams::new(&parameters).map(|all| all.select(&policy.definition)).unwrap_or_default();
         for (_, definition) in selected {
             self.check_borrowed(&definition).await?;
+            self.check_subscribers(policy, &definition)?;
         }
         Ok(())
     }
@@ -137,8 +153,7 @@ impl Author<'_> {
             check_login(&self.broker.config().loopback, uri)
         } else if self.broker.access().check_vhost_access(self.user, &uri.vhost).await.is_err() {
             Err(Forbidden::Vhost(uri.vhost.clone()))
-        } else if uri.given.user && uri.user == *self.user.name && uri.password.is_empty() && self.user.is_internal() {
-            // The end runs as its author, so each of its operations is checked when it happens.
+        } else if self.runs_as_author(uri) {
             Ok(())
         } else {
             // This holds with another user's password too, which an editor gets back without having seen it.
@@ -151,6 +166,11 @@ impl Author<'_> {
             let cause = Box::new(if uri.ambiguous { Forbidden::Hidden } else { cause });
             Forbidden::InUri { uri: uri.to_string(), cause }
         })
+    }
+
+    /// Whether an end in this cluster has the author's rights, so that each of its operations is checked when it happens.
+    fn runs_as_author(&self, uri: &Uri) -> bool {
+        uri.given.user && uri.user == *self.user.name && uri.password.is_empty() && self.user.is_internal()
     }
 
     async fn check_source(&self, side: &Side, vhost: &str) -> Checked {
@@ -290,24 +310,29 @@ impl Author<'_> {
         }
     }
 
+    /// No permission opens a subscriber's queue, but a link would read it for any downstream queue of the same name.
+    fn check_subscribers(&self, policy: &Policy, definition: &Value) -> Checked {
+        let Ok(upstream) = Upstream::parse(definition, self.vhost) else { return Ok(()) };
+        let has_other_rights =
+            upstream.uris.iter().any(|uri| Protocol::Amqp091.is_local(uri) && !self.runs_as_author(uri));
+        let reads_same_names =
+            policy.apply_to != ApplyTo::Exchanges && definition["queue"].as_str().is_none_or(str::is_empty);
+        if has_other_rights && reads_same_names && Names::matching(&policy.pattern).may_be_of_subscribers() {
+            return Err(Forbidden::Subscribers(policy.name.to_string()));
+        }
+        Ok(())
+    }
+
     fn check_trust(&self, definition: &Value) -> Checked {
         let trusts = definition.get("trust-user-id").is_some_and(|trust| *trust != false);
         if trusts && !self.user.has_tag(IMPERSONATOR) { Err(Forbidden::UserId) } else { Ok(()) }
     }
 
-    /// The virtual host's parameters in plain text, as they are once `draft` is stored.
-    fn parameters_with(&self, draft: Option<&Parameter>) -> Result<Vec<Stored<Parameter>>, Invalid> {
+    /// The virtual host's parameters, with their URIs in plain text.
+    fn parameters(&self) -> Result<Vec<Stored<Parameter>>, Invalid> {
         let mut parameters = Parameter::list(&self.broker.metadata().tree(), self.vhost)?;
         for parameter in &mut parameters {
             parameter.record.value = self.broker.parameters().uri_cipher().decrypt(parameter.record.value.take());
-        }
-        if let Some(draft) = draft {
-            parameters.retain(|stored| stored.component != draft.component || stored.name != draft.name);
-            parameters.push(Stored {
-                record: draft.clone(),
-                create_revision: Reference(0),
-                mod_revision: Reference(0),
-            });
         }
         Ok(parameters)
     }
@@ -340,6 +365,20 @@ fn passes_other_user_ids(shovel: &Shovel, author: &str) -> bool {
 
     let mut local = destination.uris.iter().filter(|uri| destination.protocol.is_local(uri));
     local.any(|uri| sets_other || (has_remote_source && uri.given.user && uri.user != author))
+}
+
+/// Whether the upstream `draft` changes the queue or exchange that a set's element reads with a URI of its own.
+fn redirects_login_of_set(stored: &[Stored<Parameter>], draft: &Parameter) -> bool {
+    let of = |component: &'static str| stored.iter().filter(move |parameter| *parameter.component == *component);
+    let former = of(UPSTREAM).find(|upstream| upstream.name == draft.name);
+    let inherits_change = |element: &Value| {
+        let is_changed = |key: &str| former.and_then(|former| former.value.get(key)) != draft.value.get(key);
+        ["queue", "exchange"].into_iter().any(|key| element.get(key).is_none() && is_changed(key))
+    };
+
+    let mut elements = of(UPSTREAM_SET).filter_map(|set| set.value.as_array()).flatten();
+    elements
+        .any(|element| element["upstream"] == *draft.name && element.get("uri").is_some() && inherits_change(element))
 }
 
 fn is_same_place(former: &Side, present: &Side) -> bool {
