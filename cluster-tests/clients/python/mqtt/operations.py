@@ -48,10 +48,13 @@ def test_permissions_apply_to_open_connections(case: Case) -> None:
     raw.subscribe("t", options=0)
     case.permit("guest", read="^$")
     case.paho().publish("t")
-    raw.closed(0x87)
-    raw = case.raw()
-    equal(raw.subscribe("a", "b"), [0x87, 0x87])
-    raw.closed(0x87)
+    raw.ping()
+    refused = case.raw()
+    equal(refused.subscribe("a", "b"), [0x87, 0x87])
+    refused.closed(0x87)
+
+    case.permit("guest")
+    equal(raw.message().topic, "t")
 
 
 def test_a_subscriber_that_does_not_read_loses_its_oldest_messages(case: Case) -> None:
