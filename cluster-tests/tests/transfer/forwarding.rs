@@ -101,6 +101,12 @@ fn shovels_and_links_forward_messages() {
 }
 
 #[test]
+fn an_author_reaches_no_more_through_the_broker_than_directly() {
+    let home = start("home", 1);
+    suite(&home, describe(&home), "authors");
+}
+
+#[test]
 fn only_a_successor_gets_the_upstream_queues_of_a_cluster() {
     let [home, peer] = [(); 2].map(|()| Setup::new().http().shovels().start(1));
     suite(&home, describe(&peer), "names");

@@ -72,9 +72,9 @@ module.exports = {
     await ui.sees(`Now: ${remote(ui)}`, ui.dialog);
     await ui.fill({ uri: remote(ui), Value: '3' });
     await ui.submit('The new uri has no user name and password.');
-    await ui.fill({ uri: remote(ui, 'guest:guest@') });
+    await ui.fill({ uri: remote(ui, 'maker:maker@') });
     await ui.submit();
-    assert.deepEqual(await savedUpstream(ui), { uri: remote(ui, 'guest:guest@'), 'max-hops': 3 });
+    assert.deepEqual(await savedUpstream(ui), { uri: remote(ui, 'maker:maker@'), 'max-hops': 3 });
     await switchTo(ui, 'guest');
   },
 

@@ -122,6 +122,7 @@ class Generator:
         self.declared: dict[str, dict[str, Any]] = {}
         self.bindings: list[dict[str, Any]] = []
         self.messages = 0
+        self.has_limited_topics = False
 
     def program(self) -> list[Step]:
         topology = {self.declare_queue: 8, self.declare_exchange: 3, self.bind: 5, self.unbind: 2, self.delete: 2}
@@ -144,6 +145,7 @@ class Generator:
         """Narrows one of the client's own rights. It comes first, because RabbitMQ caches them for open channels."""
         if self.chance(0.3):
             rights = {"exchange": "amq.topic", "write": self.pick([".*", r"^a\."]), "read": self.pick([".*", "^a"])}
+            self.has_limited_topics = rights["write"] != ".*"
             return Step("PUT", {"path": path("topic-permissions", VHOST, "guest"), "body": rights})
         narrowed = {self.pick(list(ALL_RIGHTS)): self.pick(["0$", "^q", "^e|^amq", "^(?!q1)"])}
         return Step("PUT", {"path": path("permissions", VHOST, "guest"), "body": ALL_RIGHTS | narrowed})
@@ -193,7 +195,9 @@ class Generator:
         usual = ARGUMENTS_OF_TYPE[kind] | ({} if kind == "stream" else QUEUE_ARGUMENTS)
         arguments = self.table(ALL_ARGUMENTS if self.odd() else usual, 3)
         if kind != "stream" and self.chance(0.5) or "x-dead-letter-routing-key" in arguments and not self.odd():
-            arguments["x-dead-letter-exchange"] = self.field(self.pick(["", "e0", "amq.topic", "amq.match"]))
+            # Only Warren checks the topics of dead letters.
+            topic = "amq.direct" if self.has_limited_topics else "amq.topic"
+            arguments["x-dead-letter-exchange"] = self.field(self.pick(["", "e0", topic, "amq.match"]))
         if kind != "classic" or self.chance(0.3):
             arguments["x-queue-type"] = self.field(kind)
         rare = 0.15 if kind == "classic" else self.oddness

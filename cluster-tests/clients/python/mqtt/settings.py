@@ -35,6 +35,10 @@ def test_topic_permissions_take_the_client_id_literally(case: Case) -> None:
     equal([client.publish("a-x"), client.subscribe("a-x")], [0x87, 0x87])
     equal(case.raw("a").subscribe("b-x", "a-x"), [0x87, 1])
 
+    case.ctl("set_topic_permissions", "-p", case.vhost, "guest", "amq.topic", "", r"^devices\.{client_id}\.")
+    equal(case.raw("*").subscribe("devices/+/#"), [0x87])
+    equal(case.raw("b").subscribe("devices/b/#"), [1])
+
 
 def test_limits_are_announced_and_enforced(case: Case) -> None:
     raw = case.raw()
