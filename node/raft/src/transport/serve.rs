@@ -119,6 +119,8 @@ async fn establish(inner: Arc<Inner>, Handoff { socket, remote, permit }: Handof
     if first[0] == TLS_HANDSHAKE {
         socket = match tokio::time::timeout(CLIENT_HANDSHAKE_TIME, Box::pin(inner.accept_tls(socket))).await.ok()? {
             Ok(socket) => socket,
+            // A dialer that stops or gives up leaves its handshake unfinished.
+            Err(HandshakeError::Closed | HandshakeError::Io(_)) => return None,
             Err(HandshakeError::WrongSecret) => {
                 if inner.may_log_refusal() {
                     let hint = secret::stray_character(&inner.secrets.current);
