@@ -29,6 +29,7 @@ pub struct Setup {
     tested: bool,
     shovels: bool,
     prefix: Option<&'static str>,
+    address: Option<&'static str>,
 }
 
 impl Setup {
@@ -95,6 +96,12 @@ impl Setup {
         self
     }
 
+    /// Ends the nodes' names with this address instead of `localhost`. The test sets `peer.ip` to match.
+    pub fn at(mut self, address: &'static str) -> Setup {
+        self.address = Some(address);
+        self
+    }
+
     /// Lays out `count` nodes and starts none.
     pub fn lay_out(self, count: usize) -> Cluster {
         let directory =
@@ -102,7 +109,8 @@ impl Setup {
         let ports = PortBlock::new();
         let http_ports = self.http.then(PortBlock::new);
         let binary = if self.tested { tested_binary() } else { warren_binary() };
-        let names: Vec<String> = (1..=count).map(|n| format!("{}{n}@localhost", self.prefix.unwrap_or("w"))).collect();
+        let host = self.address.unwrap_or("localhost");
+        let names: Vec<String> = (1..=count).map(|n| format!("{}{n}@{host}", self.prefix.unwrap_or("w"))).collect();
         let mut peers = String::from("cluster_formation.peer_discovery_backend = classic_config\n");
         for (index, name) in names.iter().enumerate() {
             let number = index + 1;

@@ -1,6 +1,8 @@
 //! Mutual TLS between nodes and for the command line.
 
-use warren_cluster_tests::{Node, Setup, Stop, amqp};
+use std::process::Command;
+
+use warren_cluster_tests::{Node, Setup, Stop, amqp, isolated};
 
 use super::pki::Pki;
 use super::tap::Tap;
@@ -18,11 +20,39 @@ fn publish(node: &Node) -> u32 {
 }
 
 #[test]
+fn traffic_between_hosts_is_encrypted_without_setup() {
+    isolated(|| {
+        // Nodes encrypt only at addresses other than loopback. The tap has the first, and the nodes have the second.
+        const TAP: &str = "192.0.2.1";
+        const NODES: &str = "192.0.2.2";
+        for address in [TAP, NODES] {
+            assert!(Command::new("ip").args(["address", "add", address, "dev", "lo"]).status().unwrap().success());
+        }
+        let tap = Tap::default();
+        let mut cluster = Setup::new().at(TAP).line(&format!("peer.ip = {NODES}")).lay_out(3);
+        cluster.iter().for_each(|node| tap.intercept(TAP, NODES, node.peer_address().port()));
+        cluster.start_all();
+
+        // One node asks for plain text. The others refuse that, since a new cluster has all feature flags.
+        cluster[2].stop(Stop::Terminate);
+        cluster[2].configure(|text| text + "peer.encryption = false\n");
+        cluster.restart(2);
+        await_log(&cluster[0], "plain text refused on the peer port");
+
+        publish(&cluster[2]);
+        let address = format!("{TAP}:{}", cluster[0].peer_address().port());
+        cluster[0].ctl_ok(&["--address", &address, "add_user", "secret-user", "secret-password"]);
+        let captured = tap.take();
+        assert!(captured.len() > 110_000 && !captured.contains("secret-"));
+    });
+}
+
+#[test]
 fn a_running_cluster_switches_to_tls_node_by_node() {
     let pki = Pki::new();
     let tap = Tap::default();
     let mut cluster = Setup::new().line("peer.ip = 127.0.0.2").lay_out(3);
-    cluster.iter().for_each(|node| tap.intercept(node.peer_address().port()));
+    cluster.iter().for_each(|node| tap.intercept("127.0.0.1", "127.0.0.2", node.peer_address().port()));
     cluster.start_all();
     let mut published = publish(&cluster[0]);
     assert!(tap.take().contains("secret-body"), "the tap sees replication");

@@ -18,9 +18,9 @@ impl Tap {
         port
     }
 
-    /// Takes the place of a server that has moved from 127.0.0.1 to 127.0.0.2.
-    pub fn intercept(&self, port: u16) {
-        self.serve(TcpListener::bind(("127.0.0.1", port)).unwrap(), ("127.0.0.2", port), b"");
+    /// Takes the place of a server that has moved from one address to another.
+    pub fn intercept(&self, from: &str, to: &'static str, port: u16) {
+        self.serve(TcpListener::bind((from, port)).unwrap(), (to, port), b"");
     }
 
     fn serve(&self, listener: TcpListener, target: (&'static str, u16), prefix: &'static [u8]) {
