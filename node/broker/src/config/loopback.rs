@@ -38,7 +38,25 @@ impl LoopbackPolicy {
             Exempt::All => true,
             Exempt::Users(users) => users.iter().any(|user| user == name),
         };
-        (password == Some(DEFAULT_PASSWORD.as_bytes()) && !is_exempt)
+        (password.is_some_and(is_default_password) && !is_exempt)
             .then(|| LoopbackRule::DefaultPassword { user: name.to_owned() })
+    }
+}
+
+/// HMAC pads its key with zeros, so a PBKDF2 hash also accepts its password with zero bytes at the end.
+fn is_default_password(password: &[u8]) -> bool {
+    password.strip_prefix(DEFAULT_PASSWORD.as_bytes()).is_some_and(|rest| rest.iter().all(|byte| *byte == 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zero_bytes_do_not_disguise_the_default_password() {
+        let policy = LoopbackPolicy { users: Vec::new(), exempt: Exempt::default() };
+        assert!(policy.rule_for("admin", Some(b"guest")).is_some());
+        assert!(policy.rule_for("admin", Some(b"guest\0\0")).is_some());
+        assert!(policy.rule_for("admin", Some(b"guest\0!")).is_none());
     }
 }
