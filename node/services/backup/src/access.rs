@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use warren_metastore::records::HashingAlgorithm;
 
 use crate::definitions::Definitions;
 use crate::protocol::Operation;
@@ -80,7 +83,8 @@ impl Target {
                     notices.push(format!("did not restore {what}, which only the backup has"));
                     continue;
                 };
-                let fields: Vec<&str> = section.values.iter().copied().filter(|of| entry[of] != current[of]).collect();
+                let fields: Vec<&str> =
+                    section.values.iter().copied().filter(|of| differs(of, &entry[of], &current[of])).collect();
                 if !fields.is_empty() {
                     notices
                         .push(format!("did not restore {what}, which the backup has with other {}", fields.join(", ")));
@@ -97,6 +101,13 @@ impl Target {
         }
         notices
     }
+}
+
+/// A login may have hashed the same password again, which keeps its salt.
+fn differs(field: &str, saved: &Value, current: &Value) -> bool {
+    let bytes = |hash: &Value| STANDARD.decode(hash.as_str().unwrap_or_default()).unwrap_or_default();
+    let is_rehashed = || HashingAlgorithm::share_pbkdf2_salt(&bytes(saved), &bytes(current));
+    saved != current && !(field == "password_hash" && is_rehashed())
 }
 
 #[cfg(test)]
