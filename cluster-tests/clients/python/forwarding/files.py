@@ -60,6 +60,7 @@ def test_a_restore_brings_back_every_state(home: Site, peer: Site, tmp_path: Pat
     assert 'the shovel "s"' in home.tool(*restore, status=1) and not home.parameters("shovel")
     home.tool(*restore, "--remote-links")
     assert "s" in home.parameters("shovel")
+    assert "left out" not in home.tool(*restore), "the cluster has that shovel already"
     for name in full:
         home.expect(name, range(6))
 

@@ -1,4 +1,4 @@
-//! Decides whether a restore changes users and permissions.
+//! Compares a backup with the cluster that it is restored into, above all their users and permissions.
 //!
 //! A backup has the users of its day. In a cluster that has been in use since, they would bring back deleted users, old
 //! passwords and withdrawn permissions. So only a new cluster gets them unasked.
@@ -68,6 +68,11 @@ impl Target {
             None => name == self.definitions.cluster_name(),
         };
         !is_origin && self.definitions.list("queues").is_empty() && self.definitions.list("users").len() <= 1
+    }
+
+    /// Whether the cluster has this entry of the section `parameters`, with the same value.
+    pub fn has_parameter(&self, parameter: &Value) -> bool {
+        self.definitions.list("parameters").contains(parameter)
     }
 
     /// Takes the users and permissions out of `backup`. Returns a notice for each that would have changed the cluster.

@@ -73,14 +73,9 @@ impl Definitions {
         self.remove("exchanges", &|item| !sources.contains(&item["name"]));
     }
 
-    /// Removes the shovels and upstreams that connect to a broker by its address, and returns their descriptions.
-    pub fn remove_remote_links(&mut self) -> Vec<String> {
-        let describe = |link: &Value| {
-            let kind = link["component"].as_str().unwrap_or_default();
-            format!("{kind} {} in virtual host {}", link["name"], link["vhost"])
-        };
-        let is_remote = |item: &Value| is_link(item) && has_remote_uri(&item["value"]);
-        self.remove("parameters", &is_remote).iter().map(describe).collect()
+    /// Removes and returns the shovels and upstreams that connect to a broker by its address.
+    pub fn remove_remote_links(&mut self) -> Vec<Value> {
+        self.remove("parameters", &|item| is_link(item) && has_remote_uri(&item["value"]))
     }
 
     /// The limits in each queue's arguments, by virtual host and name.

@@ -110,15 +110,17 @@ impl Restore<'_> {
     fn run(&mut self) -> Result<()> {
         let Restore { link, backup, options, progress, .. } = *self;
         link.require_supported_cluster()?;
-        let (mut definitions, queues) = self.select()?;
-        if options.drill || !options.remote_links {
-            self.leave_out_remote_links(&mut definitions);
-        }
+        let mut definitions = Definitions(self.archive.definitions()?);
+        let origin = definitions.cluster_name();
+        let queues = self.select(&mut definitions)?;
         self.declared_limits = definitions.declared_limits();
         progress.account(|balance| queues.iter().for_each(|entry| balance.find(entry.messages)));
         self.archive.verify_queues(&queues, None, progress)?;
         for some in queues.chunks(QUEUES_PER_REQUEST) {
             link.run(Operation::Check { backup, queues: some.to_vec(), append: options.append, again: options.again })?;
+        }
+        if options.queue.is_none() {
+            self.leave_out_unasked(&mut definitions, &origin)?;
         }
 
         progress.begin("restoring", queues.len(), options.rate);
@@ -131,11 +133,31 @@ impl Restore<'_> {
         })
     }
 
+    /// Takes out the users, permissions and links that only an option restores. `origin` names the backup's cluster.
+    fn leave_out_unasked(&self, definitions: &mut Definitions, origin: &str) -> Result<()> {
+        let existing = self.link.survey()?;
+        let target = Target::read(self.link, &existing)?;
+        if !self.options.users && !target.is_new(self.archive.manifest.cluster.as_deref(), origin) {
+            target.leave_alone(definitions).into_iter().for_each(|notice| self.progress.notify(notice));
+        }
+        if self.options.vhost.is_some() {
+            definitions.keep_known_users(&existing, self.progress);
+        }
+        if self.options.drill || !self.options.remote_links {
+            self.leave_out_remote_links(definitions, &target);
+        }
+        Ok(())
+    }
+
     /// Such a link would take the live messages of another broker. A real recovery without it is incomplete, so only a
     /// drill ends without a warning.
-    fn leave_out_remote_links(&self, definitions: &mut Definitions) {
-        for link in definitions.remove_remote_links() {
-            let left_out = format!("the {link} connects to another broker, and is left out");
+    fn leave_out_remote_links(&self, definitions: &mut Definitions, target: &Target) {
+        for link in definitions.remove_remote_links().iter().filter(|link| !target.has_parameter(link)) {
+            let kind = link["component"].as_str().unwrap_or_default();
+            let left_out = format!(
+                "the {kind} {} in virtual host {} connects to another broker, and is left out",
+                link["name"], link["vhost"]
+            );
             match self.options.drill {
                 true => self.progress.notify(left_out),
                 false => self.progress.warn(format!("{left_out}; to start it, repeat the restore with --remote-links")),
@@ -273,38 +295,22 @@ impl Restore<'_> {
         Ok(missing)
     }
 
-    fn select(&self) -> Result<(Definitions, Vec<QueueEntry>)> {
-        let mut definitions = Definitions(self.archive.definitions()?);
-        let origin = definitions.cluster_name();
+    /// Narrows the definitions to the virtual host or the queue that the options name, and returns the queues to fill.
+    fn select(&self, definitions: &mut Definitions) -> Result<Vec<QueueEntry>> {
         let mut queues = self.archive.manifest.queues.clone();
         let RestoreOptions { vhost, queue, .. } = self.options;
-        if let Some(vhost) = vhost.as_deref().or(queue.as_ref().map(|_| "/")) {
-            definitions.keep_vhost(vhost)?;
-            queues.retain(|entry| entry.vhost == vhost && queue.as_ref().is_none_or(|name| *name == entry.name));
-        }
+        let Some(vhost) = vhost.as_deref().or(queue.as_ref().map(|_| "/")) else { return Ok(queues) };
+        definitions.keep_vhost(vhost)?;
+        queues.retain(|entry| entry.vhost == vhost && queue.as_ref().is_none_or(|name| *name == entry.name));
 
-        let existing = self.link.survey()?;
         if let Some(name) = queue {
-            let vhost = vhost.as_deref().unwrap_or("/").to_owned();
-            let entry =
-                queues.first().ok_or_else(|| Error::QueueNotInBackup(QueueName { vhost, name: name.clone() }))?;
-            definitions.keep_queue(entry, &existing);
+            let missing = || Error::QueueNotInBackup(QueueName { vhost: vhost.to_owned(), name: name.clone() });
+            definitions.keep_queue(queues.first().ok_or_else(missing)?, &self.link.survey()?);
             if self.options.users {
                 self.progress.warn("a restore of one queue changes no users or permissions".to_owned());
             }
-            return Ok((definitions, queues));
         }
-
-        if !self.options.users {
-            let target = Target::read(self.link, &existing)?;
-            if !target.is_new(self.archive.manifest.cluster.as_deref(), &origin) {
-                target.leave_alone(&mut definitions).into_iter().for_each(|notice| self.progress.notify(notice));
-            }
-        }
-        if vhost.is_some() {
-            definitions.keep_known_users(&existing, self.progress);
-        }
-        Ok((definitions, queues))
+        Ok(queues)
     }
 
     fn define(&self, document: &Value) -> Result<()> {
