@@ -51,12 +51,13 @@ pub enum Refusal {
     SubscriberQueue { queue: String, vhost: String, user: String },
     #[error(
         "write access to all topics in exchange '{exchange}' in vhost '{vhost}' refused for user '{user}': forwarded \
-         messages can have any key. Grant the topics '.*', or set a dead-letter routing key"
+         messages can have any key. Grant the topics '.*'. Dead letters need only their own routing key, if \
+         they are given one"
     )]
     AllTopics { exchange: String, vhost: String, user: String },
     #[error(
-        "{permission} access to every {kind} that '{pattern}' can match in vhost '{vhost}' refused for user '{user}', \
-         who needs it for all names with the literal text after the pattern's '^'"
+        "{permission} access to every {kind} that '{pattern}' can match in vhost '{vhost}' refused for user '{user}': \
+         begin the pattern with '^' and a literal prefix that the permission covers, as in '^team-(a|b)$'"
     )]
     AllNames { permission: &'static str, kind: &'static str, pattern: String, vhost: String, user: String },
     #[error(

@@ -6,7 +6,6 @@
 
 use serde_json::Value;
 use warren_broker::access::{IMPERSONATOR, Names, Permission, Principal, Resource, is_subscriber_name};
-use warren_broker::error::LoopbackRule;
 use warren_broker::extension::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use warren_broker::{Broker, BrokerError, LoopbackPolicy};
 use warren_client::Uri;
@@ -33,9 +32,12 @@ pub enum Forbidden {
     Mechanism,
     #[error("a user name or password cannot have a NUL byte")]
     NulInLogin,
-    #[error("only administrators may have a node use this login, so name another user in the URI: {0}")]
-    Loopback(LoopbackRule),
-    #[error("access to vhost '{0}' refused")]
+    #[error(
+        "only administrators may have a node use a login that is restricted to localhost, such as the guest of a URI \
+         without a user: name another user in the URI"
+    )]
+    Loopback,
+    #[error("access to vhost '{0}' refused. A URI without a path means the vhost '/', and amqp:///NAME names another")]
     Vhost(String),
     #[error("access is refused, and the cause is hidden, since it may show part of a password")]
     Hidden,
@@ -352,7 +354,7 @@ fn check_login(loopback: &LoopbackPolicy, uri: &Uri) -> Checked {
     if uri.user.contains('\0') || uri.password.contains('\0') {
         return Err(Forbidden::NulInLogin);
     }
-    loopback.rule_for(&uri.user, Some(uri.password.as_bytes())).map_or(Ok(()), |rule| Err(Forbidden::Loopback(rule)))
+    loopback.rule_for(&uri.user, Some(uri.password.as_bytes())).map_or(Ok(()), |_| Err(Forbidden::Loopback))
 }
 
 /// Whether the `author` could choose the `user_id` of messages that arrive in this cluster. An end here does not check
