@@ -122,12 +122,13 @@ def warnings(node: Node, release: Path) -> list[str]:
     return list(json.loads(checked.stdout).get("warnings", []))
 
 
-def a_lone_node_is_checked_only_for_its_ports(site: Site, _old: Path, new: Path) -> None:
+def a_lone_node_is_checked_only_for_its_ports_and_defaults(site: Site, _old: Path, new: Path) -> None:
     # A node without peers needs no flag.
     site.extra_settings[HOME] = [WITHOUT_FLAG]
     site.grow_to(1)
     node = site.nodes[HOME]
-    assert warnings(node, new) == []
+    [of_metrics] = warnings(node, new)
+    assert "prometheus.authentication.enabled = false" in of_metrics
 
     # The running node listens on all addresses. Without an address, its next boot would take that of AMQP.
     node.stop(signal.SIGTERM)
@@ -136,7 +137,7 @@ def a_lone_node_is_checked_only_for_its_ports(site: Site, _old: Path, new: Path)
     site.start(node)
     site.extra_settings[HOME] = [f"mqtt.listeners.tcp.1 = {node.mqtt}"]
     site.configure(node)
-    [warning] = warnings(node, new)
+    [warning] = set(warnings(node, new)) - {of_metrics}
     assert f"port {node.mqtt}" in warning
     with socket.create_connection(("127.0.0.2", node.mqtt)):
         assert not check(node, new, "would cut off clients")
@@ -170,4 +171,9 @@ def a_stopped_majority_needs_no_preparation(site: Site, _old: Path, new: Path) -
     await_raised_version(site.nodes[HOME], NODES)
 
 
-STORIES = [a_missing_flag_is_refused, a_low_limit_is_refused, a_lone_node_is_checked_only_for_its_ports, a_stopped_majority_needs_no_preparation]
+STORIES = [
+    a_missing_flag_is_refused,
+    a_low_limit_is_refused,
+    a_lone_node_is_checked_only_for_its_ports_and_defaults,
+    a_stopped_majority_needs_no_preparation,
+]
