@@ -306,7 +306,7 @@ impl Access {
         }
     }
 
-    /// The topic permissions in the internal database, if that decides on the user's rights.
+    /// The user's topic permissions in the internal database. Empty if a token or a server decides the user's rights.
     fn topic_permissions(&self, user: &Principal, vhost: &str) -> Vec<Arc<TopicPermissionView>> {
         let view = self.metadata.projections().peek();
         let vhost = view.vhost(vhost).filter(|_| matches!(user.authority, Authority::Internal));

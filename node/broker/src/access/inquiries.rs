@@ -42,7 +42,7 @@ struct Remote {
 struct Grant {
     exchange: Box<str>,
     key: Option<Box<[u8]>>,
-    /// When the server first left it unanswered, unless the server has granted it since.
+    /// When the server first left a question about this permission unanswered. An answer clears the time.
     unanswered_since: Option<Instant>,
 }
 

@@ -32,10 +32,10 @@ pub struct Principal {
     client: Client,
     verdicts: Verdicts,
     pub(super) rechecks: Rechecks,
-    /// `None` if the node decides its rights itself.
+    /// `None` unless an HTTP or LDAP server decides the user's rights.
     pub(super) silence: Option<Arc<Silence>>,
     lag: Option<Arc<BackendLag>>,
-    /// Set once it reads a queue to which its access depends on the queue's bindings, or on its own tags.
+    /// Set once the user reads a queue whose access depends on that queue's bindings, or on the user's tags.
     watches_bindings: AtomicBool,
     /// Whether its rights outlast its token.
     ignores_expiry: bool,
@@ -199,7 +199,7 @@ impl Principal {
         self.refreshes.fetch_add(1, Ordering::Release);
     }
 
-    /// Whether its server has left a question unanswered for so long that its rights have ended.
+    /// Whether the HTTP or LDAP server has left a question unanswered for so long that the user's rights have ended.
     pub(super) fn is_unconfirmed(&self) -> bool {
         self.silence.as_ref().is_some_and(|silence| silence.has_lasted_too_long())
     }

@@ -60,8 +60,8 @@ impl Target {
         Ok(Target { id: survey.cluster.clone(), definitions })
     }
 
-    /// Whether the cluster has no queue and no more than its first user, and is not the backup's own. The `name` decides
-    /// the latter if an `id` is missing.
+    /// Whether this cluster has no queue and at most one user, and has not made the backup. `id` and `name` belong to the
+    /// backup's cluster. The names are compared only if either cluster's id is unknown.
     pub fn is_new(&self, id: Option<&str>, name: &str) -> bool {
         let is_origin = match id.zip(self.id.as_deref()) {
             Some((origin, own)) => origin == own,

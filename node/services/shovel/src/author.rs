@@ -312,7 +312,8 @@ impl Author<'_> {
         }
     }
 
-    /// No permission opens a subscriber's queue, but a link would read it for any downstream queue of the same name.
+    /// Refuses a policy that could federate a subscriber's queue from this cluster. No permission opens such a queue, but a
+    /// link would read it on behalf of any downstream queue with the same name.
     fn check_subscribers(&self, policy: &Policy, definition: &Value) -> Checked {
         let Ok(upstream) = Upstream::parse(definition, self.vhost) else { return Ok(()) };
         let has_other_rights =

@@ -70,7 +70,7 @@ impl Suspensions {
         }
     }
 
-    /// The same for the queue of a shared subscription.
+    /// Lifts the refusal of a shared subscription's queue, for which a SUBSCRIBE has just passed its checks.
     pub fn permit_share(&mut self, queue: &str) {
         if let Some(refusals) = &mut self.0 {
             refusals.queues.remove(queue);
