@@ -2,13 +2,16 @@
 //!
 //! Layout, little-endian: format `u8` (1), leader's time stamp in ms `u64`, count `u32`, `count` end offsets `u32`
 //! (relative to the first command's byte), then the commands' bytes. The offset table makes a command in the middle
-//! readable without parsing those before it.
+//! readable without parsing those before it. A table of [shared bodies](shared_bodies) may follow the last command.
+
+mod shared;
 
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::ids::{MachineVersion, SessionRef};
+pub use shared::{BodyKey, MIN_SHARED_BYTES, SharedBody, shared_bodies};
 
 /// The only format this binary writes.
 const FORMAT: u8 = 1;
@@ -46,6 +49,8 @@ pub struct BatchBuilder {
     ends: Vec<u32>,
     /// Empty, or [`HEADROOM`] followed by the commands.
     bytes: BytesMut,
+    /// The encoded table of shared bodies.
+    shared: Vec<u8>,
     /// Bytes to reserve for the next batch.
     expected: usize,
     /// The session of the last publish and the number of the one that follows.
@@ -55,7 +60,14 @@ pub struct BatchBuilder {
 impl BatchBuilder {
     /// A builder for a group whose version at the end of its log is `effective`.
     pub fn new(effective: MachineVersion) -> Self {
-        BatchBuilder { effective, ends: Vec::new(), bytes: BytesMut::new(), expected: 0, next_publish: None }
+        BatchBuilder {
+            effective,
+            ends: Vec::new(),
+            bytes: BytesMut::new(),
+            shared: Vec::new(),
+            expected: 0,
+            next_publish: None,
+        }
     }
 
     /// The version that commands must be encoded in.
@@ -72,6 +84,28 @@ impl BatchBuilder {
         if min_version > self.effective {
             return Err(UnsupportedVersion { effective: self.effective, needed: min_version });
         }
+        Ok(self.append(encode))
+    }
+
+    /// Lists the last `length` bytes of the last command as the body with this id, unless that is too small to share.
+    /// Call it at most once for each command.
+    pub fn share_body(&mut self, id: u64, length: usize) {
+        if length >= MIN_SHARED_BYTES {
+            let key = BodyKey::of(id, &self.bytes[self.bytes.len() - length..]);
+            SharedBody { position: (self.ends.len() - 1) as u16, key }.encode(&mut self.shared);
+        }
+    }
+
+    /// Appends a command of another batch, whatever its version, and keeps its body shared. The command is empty if
+    /// that batch has none at `position`.
+    pub fn push_copy(&mut self, batch: &Batch, position: usize) {
+        let copy = self.append(|out| out.put_slice(&batch.get(position).unwrap_or_default()));
+        if let Some(key) = batch.shared_body(position) {
+            SharedBody { position: copy, key }.encode(&mut self.shared);
+        }
+    }
+
+    fn append(&mut self, encode: impl FnOnce(&mut BytesMut)) -> u16 {
         let position = self.ends.len();
         debug_assert!(position < MAX_COMMANDS);
         if position == 0 {
@@ -80,7 +114,7 @@ impl BatchBuilder {
         }
         encode(&mut self.bytes);
         self.ends.push(self.bytes_len() as u32);
-        Ok(position as u16)
+        position as u16
     }
 
     /// Notes a session's publish `seq`, which is added next. Whether it follows the last one in this batch: then
@@ -112,6 +146,14 @@ impl BatchBuilder {
 
     /// The entry's data, stamped with the leader's time; the builder is empty again.
     pub fn finish(&mut self, ts_ms: u64) -> Bytes {
+        if !self.shared.is_empty() {
+            // Grow the buffer by the table's size only. Doubling it could copy a huge command.
+            let mut bytes = Vec::from(std::mem::take(&mut self.bytes));
+            bytes.reserve_exact(self.shared.len());
+            bytes.extend(std::mem::take(&mut self.shared));
+            self.bytes = Bytes::from(bytes).into();
+        }
+
         let head_len = HEADER + 4 * self.ends.len();
         let commands_len = self.bytes_len();
         let in_place = commands_len >= if head_len <= HEADROOM { IN_PLACE_BYTES } else { HUGE_BYTES };
@@ -229,6 +271,14 @@ impl Batch {
         }
         let start = if i == 0 { 0 } else { self.end(i - 1) };
         Some(self.data.slice(self.body + start..self.body + self.end(i)))
+    }
+
+    /// The key of the shared body with which command `i` ends, if it has one.
+    pub fn shared_body(&self, i: usize) -> Option<BodyKey> {
+        let table = &self.data[self.body + self.end(self.len().checked_sub(1)?)..];
+        let (rows, _) = table.as_chunks::<{ SharedBody::BYTES }>();
+        let found = rows.binary_search_by_key(&i, |row| u16::from_le_bytes([row[0], row[1]]).into()).ok()?;
+        BodyKey::take(&mut &rows[found][size_of::<u16>()..])
     }
 
     /// The entry's data, of which the commands are slices.

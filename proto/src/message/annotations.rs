@@ -4,9 +4,9 @@
 //! defined here stay inside the broker, and take precedence over the content: a value that the content has needs no
 //! annotation, so most messages have none.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
-use super::head::Fields;
+use super::head::{Fields, Layout};
 use super::{Format, Message};
 use crate::table::{FieldTable, FieldValue, TableRef, ValueRef};
 
@@ -43,10 +43,25 @@ pub const MODIFIED: &str = "modified";
 /// Present if the publisher said that the message is transient, in a protocol without a delivery mode: by MQTT's QoS 0,
 /// STOMP's `persistent:false`, or a `durable` of false in AMQP 1.0.
 pub const TRANSIENT: &str = "transient";
+/// A random number that all copies of a large message have in common once it has gone to several queues. Nodes send and
+/// store [such a body](crate::batch::shared_bodies) once.
+pub const BODY_ID: &str = "body-id";
 
 /// Whether consumers see the annotation of this name.
 pub(super) fn is_public(name: &str) -> bool {
     name.starts_with("x-")
+}
+
+/// The [`BODY_ID`] of the message that begins with `head`.
+pub fn body_id(head: &[u8]) -> Option<u64> {
+    let (layout, length) = Layout::parse(head).ok()?;
+    Some(TableRef::new(layout.annotations(&head[..length])).get(BODY_ID)?.as_int()?.cast_unsigned())
+}
+
+/// The head with this [`BODY_ID`]. `None` if it cannot be read.
+pub fn with_body_id(head: &Bytes, id: u64) -> Option<Bytes> {
+    let message = Message::parse(head.clone()).ok()?;
+    Some(message.with_annotation(BODY_ID, FieldValue::I64(id.cast_signed())).head)
 }
 
 impl Message {
