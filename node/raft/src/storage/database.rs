@@ -25,6 +25,9 @@ pub trait Database: LogStore {
     /// Tells the [hook](Self::on_corruption) of one of those, as a read of the missing entries would.
     fn report_incomplete(&self, _group: GroupId) {}
 
+    /// Lets the store write the formats that the previous release cannot read, such as shared bodies.
+    fn allow_new_formats(&self) {}
+
     /// Says where to learn the limit of the disk alarm, for [`LogStore::has_room_above_limit`]. It must not block.
     fn follow_disk_limit(&self, _limit: Box<dyn Fn() -> u64 + Send + Sync>) {}
 
