@@ -40,9 +40,6 @@ pub const REDELIVERED_IN: &str = "redelivered-in";
 /// A table with the encoded AMQP 1.0 value of each header that a `modified` outcome has added, if the header's type
 /// differs from that value's.
 pub const MODIFIED: &str = "modified";
-/// Present if the publisher said that the message is transient, in a protocol without a delivery mode: by MQTT's QoS 0,
-/// STOMP's `persistent:false`, or a `durable` of false in AMQP 1.0.
-pub const TRANSIENT: &str = "transient";
 /// A random number that all copies of a large message have in common once it has gone to several queues. Nodes send and
 /// store [such a body](crate::batch::shared_bodies) once.
 pub const BODY_ID: &str = "body-id";
@@ -60,11 +57,19 @@ pub fn body_id(head: &[u8]) -> Option<u64> {
 
 /// The head with this [`BODY_ID`]. `None` if it cannot be read.
 pub fn with_body_id(head: &Bytes, id: u64) -> Option<Bytes> {
-    let message = Message::parse(head.clone()).ok()?;
-    Some(message.with_annotation(BODY_ID, FieldValue::I64(id.cast_signed())).head)
+    Some(Message::parse(head.clone()).ok()?.with_body_id(id).head)
 }
 
 impl Message {
+    /// The same message with this [`BODY_ID`]. A dead letter in [`Format::Legacy`] stays as it is: its deaths are in its
+    /// headers, and would no longer be read from there if it had annotations.
+    pub fn with_body_id(&self, id: u64) -> Self {
+        if self.format() == Format::Legacy && self.is_dead_lettered() {
+            return self.clone();
+        }
+        self.with_annotation(BODY_ID, FieldValue::I64(id.cast_signed()))
+    }
+
     /// The annotations.
     pub fn annotations(&self) -> TableRef<'_> {
         TableRef::new(self.layout.annotations(&self.head))
@@ -75,11 +80,6 @@ impl Message {
         let mut encoded = BytesMut::new();
         annotations.encode_bare(&mut encoded);
         self.with_fields(Fields { format: Format::Annotated, annotations: &encoded, ..self.fields() })
-    }
-
-    /// The same message with the annotation [`TRANSIENT`].
-    pub fn marked_transient(&self) -> Self {
-        self.with_annotation(TRANSIENT, FieldValue::Bool(true))
     }
 
     /// The same message with the annotation [`REDELIVERED_IN`].

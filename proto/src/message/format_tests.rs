@@ -27,7 +27,7 @@ fn every_format_is_written_and_read_as_documented() {
             (message.exchange(), message.routing_key(), message.content()),
             ("e", &b"k"[..], Content::Amqp091(PERSISTENT))
         );
-        assert!(message.is_persistent() && !message.is_transient());
+        assert!(message.is_persistent());
         for len in 0..message.meta_size() {
             assert_eq!(Message::parse(stored.slice(..len)), Err(MessageError::Truncated));
         }
@@ -54,32 +54,21 @@ fn durability_follows_the_delivery_mode() {
             };
             let message = published(format, PERSISTENT, false).with_property_block(&properties.to_bytes());
             assert_eq!(message.is_persistent(), delivery_mode == Some(2));
-            assert_eq!(message.is_transient(), delivery_mode == Some(1));
-            assert_eq!(message.marked_transient().is_transient(), delivery_mode != Some(2));
         }
     }
 }
 
 #[test]
-fn consumers_cannot_tell_a_marked_message_from_one_that_says_nothing_but_another_broker_can() {
-    let silent = published(Format::Annotated, PropertiesRef::EMPTY.block(), false);
-    let marked = silent.marked_transient();
-    let delivered = |message: &Message| {
-        let mut out = BytesMut::new();
-        message.write_delivered_properties(DeliveryCounts::default(), &mut out);
-        message.write_amqp10_prefix(false, DeliveryCounts::default(), &mut out);
-        out
-    };
-    assert_eq!(delivered(&silent), delivered(&marked));
-
+fn a_message_without_a_delivery_mode_is_not_forwarded_as_transient() {
     let forwarded = |message: Message| {
         let mut out = BytesMut::new();
         message.write_forwarded_amqp10_prefix(&mut out);
         out.extend_from_slice(message.body());
         crate::amqp10::Sections::locate(&out).unwrap().header.durable
     };
-    let persistent = published(Format::Annotated, PERSISTENT, false);
-    assert_eq!([silent, marked, persistent].map(forwarded), [None, Some(false), Some(true)]);
+    let blocks = [PropertiesRef::EMPTY.block(), b"\x10\0\x01", PERSISTENT];
+    let messages = blocks.map(|block| published(Format::Annotated, block, false));
+    assert_eq!(messages.map(forwarded), [None, Some(false), Some(true)]);
 }
 
 #[test]

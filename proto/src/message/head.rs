@@ -3,8 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::MessageError;
-use super::annotations::TRANSIENT;
-use crate::amqp091::{PropertiesRef, TableRef};
+use crate::amqp091::PropertiesRef;
 
 // Formats 1 to 3 have no flags field. The format byte itself says which flag is set, if any.
 const FORMAT_PLAIN: u8 = 1;
@@ -199,21 +198,6 @@ pub(super) fn head_is_durable(head: &[u8]) -> bool {
         [FORMAT_ANNOTATED, _, flags, ..] => flags & DURABLE != 0,
         _ => Layout::parse(head)
             .is_ok_and(|(layout, _)| PropertiesRef::block_delivery_mode(layout.content(head)) == Some(2)),
-    }
-}
-
-/// Whether the message with this head says that it need not survive a restart: by delivery mode 1, or else by the
-/// annotation [`TRANSIENT`]. A durable queue keeps all other messages.
-#[inline]
-pub fn head_is_transient(head: &[u8]) -> bool {
-    if flags(head) & DURABLE != 0 {
-        return false;
-    }
-    let Ok((layout, _)) = Layout::parse(head) else { return false };
-    let block = (head[1] == PROTOCOL_AMQP091).then(|| layout.content(head));
-    match block.and_then(PropertiesRef::block_delivery_mode) {
-        Some(mode) => mode == 1,
-        None => TableRef::new(layout.annotations(head)).get(TRANSIENT).is_some(),
     }
 }
 

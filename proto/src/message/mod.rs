@@ -27,7 +27,7 @@ use head::{DEAD_LETTERED, Fields, HIDES_BCC, Layout, PROTOCOL_AMQP10, PROTOCOL_A
 pub use amqp10::CC_ANNOTATION;
 pub use convert::{EXPIRY_HEADER, SUBJECT_HEADER};
 pub use expiration::{InvalidExpiration, MAX_EXPIRATION_MS, parse_expiration};
-pub use head::{Format, head_is_transient};
+pub use head::Format;
 pub use keys::{KeysHeader, KeysNotArray, keys_in};
 pub use mqtt::{MqttAttributes, MqttEnvelope};
 pub use stamps::{ROUTED_BY, Stamping, Stamps};
@@ -258,15 +258,9 @@ impl Message {
         self.properties().headers()
     }
 
-    /// Whether the publisher asked for persistence. Consumers see this; what a queue keeps depends on
-    /// [`is_transient`](Self::is_transient).
+    /// Whether the publisher asked for persistence. Consumers see this, but a durable queue keeps every message.
     pub fn is_persistent(&self) -> bool {
         head::head_is_durable(&self.head)
-    }
-
-    /// See [`head_is_transient`].
-    pub fn is_transient(&self) -> bool {
-        head_is_transient(&self.head)
     }
 
     /// Priority, if given.

@@ -225,9 +225,6 @@ impl Message {
 impl MqttEnvelope<'_> {
     fn annotations(&self, now_ms: impl FnOnce() -> u64) -> FieldTable {
         let mut annotations = FieldTable::new();
-        if self.attributes.qos == Qos::Zero {
-            annotations.push(super::annotations::TRANSIENT, true);
-        }
         if self.attributes.retain || self.attributes.qos == Qos::Two {
             annotations.push(ATTRIBUTES, self.attributes.encode());
         }

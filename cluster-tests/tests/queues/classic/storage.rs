@@ -28,7 +28,7 @@ fn restart(cluster: &mut Cluster) -> Client {
 }
 
 #[test]
-fn an_orderly_restart_keeps_persistent_messages_their_flags_and_their_expiry() {
+fn an_orderly_restart_keeps_all_messages_their_flags_and_their_expiry() {
     let mut cluster = Cluster::start(1);
     let client = Client::of(&cluster[0]);
     let dead_letters = [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("expired"))];
@@ -49,8 +49,9 @@ fn an_orderly_restart_keeps_persistent_messages_their_flags_and_their_expiry() {
 
     let client = restart(&mut cluster);
     client.publish(("amq.fanout", ""), 6..7, 4, PERSISTENT);
-    let found = [(); 4].map(|()| client.get("q")).map(|delivery| (number(&delivery), delivery.redelivered));
-    assert_eq!((found, client.ready("q")), ([(0, true), (2, false), (5, false), (6, false)], 0));
+    let found = [(); 6].map(|()| client.get("q")).map(|delivery| (number(&delivery), delivery.redelivered));
+    assert_eq!(found, [(0, true), (2, false), (3, false), (4, false), (5, false), (6, false)]);
+    assert_eq!(client.ready("q"), 0);
     client.expect("expired", 0..100);
     assert!(client.runtime.block_on(amqp::ready(&client.channel, "transient")).is_err());
 }
@@ -195,12 +196,13 @@ fn a_transient_backlog_waits_on_disk() {
     const COUNT: u32 = 8000;
     let cluster = Cluster::start(1);
     let client = Client::of(&cluster[0]);
-    client.declare("q", &[]);
+    let transient = client.channel.queue_declare("q".into(), Default::default(), Default::default());
+    client.runtime.block_on(transient).unwrap();
     let resident = || resident_megabytes(cluster[0].pid().unwrap());
     let before = resident();
     client.publish(("", "q"), 0..COUNT, 50_000, TRANSIENT);
     assert!(resident() - before < 150.0, "400 MB of messages: from {before} MB to {} MB", resident());
-    // A transient message is confirmed while up to a quarter of the cache is still on its way to the disk.
+    // A transient queue confirms while up to a quarter of the cache is still on its way to the disk.
     wait_for("only the cache to stay in memory", LIMIT, || {
         let row = &cluster[0].ctl_rows(&["list_queues", "messages_persistent", "messages_ram"]).unwrap()[0];
         assert_eq!(row["messages_persistent"], 0);

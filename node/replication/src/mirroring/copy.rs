@@ -8,8 +8,7 @@ use warren_cluster::clock::now_ms;
 use warren_memory::reservations::Reservation;
 use warren_metastore::records::{Handover, Queue};
 use warren_proto::ids::{GroupId, Reference};
-use warren_proto::message::directives::Directives;
-use warren_proto::message::{Message, head_is_transient};
+use warren_proto::message::Message;
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::group::{HandoverRequest, HandoverStep, QuorumMachine};
 use warren_queues::StoredMessage;
@@ -45,8 +44,6 @@ pub(super) struct Copier<'a> {
     copies: Copies,
     /// The number of messages copied so far.
     copied: u64,
-    /// Whether the source had deduplication keys at the last scan.
-    has_keys: bool,
     next_position: u64,
     unsynced_bytes: usize,
     synced: Synced,
@@ -65,7 +62,6 @@ impl<'a> Copier<'a> {
             backlog: Default::default(),
             copies: Default::default(),
             copied: 0,
-            has_keys: false,
             next_position,
             unsynced_bytes: 0,
             synced: Synced::default(),
@@ -87,7 +83,6 @@ impl<'a> Copier<'a> {
             largest: self.backlog.largest().into(),
             ..Extent::of_source(self.direction, group, self.classic, Some(self.member)).await?
         };
-        self.has_keys = extent.keys > 0;
         if memory.grow_to(extent.memory(self.direction)) { Ok(()) } else { Err(StepError::Memory) }
     }
 
@@ -158,10 +153,7 @@ impl<'a> Copier<'a> {
             let head_size = message.meta_size();
             let position = self.next_position;
             let (head, body) = message.container().split_at(head_size as usize);
-            // Store a message with a deduplication key durably even if it is transient, because a duplicate that was
-            // dropped in its favour may have been persistent.
-            let has_key = self.has_keys && Directives::of(head).unwrap_or_default().key().is_some();
-            let durable = self.queue.durable && (has_key || !head_is_transient(head));
+            let durable = self.queue.durable;
             self.copies.push(old.position, position, head_size, durable);
             messages.push(NewMessage { entry: Entry { position, head_size, durable, ..*old }, head, body });
             self.next_position += 1;

@@ -29,7 +29,7 @@ impl Message {
     /// Like [`write_amqp10_prefix`](Self::write_amqp10_prefix), for a publish to another broker. A message that is
     /// neither persistent nor transient gets no `durable`, since false would allow that broker to drop it in a restart.
     pub fn write_forwarded_amqp10_prefix(&self, out: &mut BytesMut) {
-        let durable = if self.is_transient() { Some(false) } else { self.is_persistent().then_some(true) };
+        let durable = if self.properties().is_transient() { Some(false) } else { self.is_persistent().then_some(true) };
         self.write_prefix(durable, false, DeliveryCounts::default(), out);
     }
 

@@ -1,7 +1,7 @@
 //! What takes a node's disk space, by virtual host and queue.
 //!
-//! The figures come from what the stores keep in memory, so no directory is read. They count the node's replicas
-//! whether they lead or not.
+//! The figures count the node's replicas whether they lead or not. Each queue is charged for the whole of a body that
+//! it shares with others, so a sum of queues is capped at the size of their stores.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use warren_broker::Broker;
 use warren_env::time::Instant;
+use warren_metastore::records::QueueKind;
 use warren_proto::ids::{GroupId, NodeId};
 
 use crate::peer_commands::LOCAL_STATS;
@@ -47,7 +48,7 @@ pub struct Usage {
 pub struct VhostUsage {
     /// Its name.
     pub name: String,
-    /// The sum of its queues.
+    /// The bytes of its queues together.
     pub bytes: u64,
 }
 
@@ -117,6 +118,7 @@ pub(crate) async fn local(broker: &Arc<Broker>) -> Option<Usage> {
 async fn measure(broker: &Broker) -> Usage {
     let logs = broker.queues().inspect(&broker.queues().groups(), |machine| machine.log_usage()).await;
     let stored = broker.log_stored_bytes(logs.iter().map(|(group, _)| *group).collect()).await;
+    let store_bytes = broker.stored_queue_bytes().await;
 
     warren_env::blocking::in_place(|| {
         let mut sizes: BTreeMap<GroupId, u64> = BTreeMap::new();
@@ -129,27 +131,48 @@ async fn measure(broker: &Broker) -> Usage {
         }
         for (group, stats) in broker.classic().stats(None) {
             let bodies = stats.ready_bytes + stats.unacknowledged_bytes + stats.dead_bytes;
-            // Transient messages are written only once they no longer fit into memory.
+            // The messages of a transient queue are written only once they no longer fit into memory.
             *sizes.entry(group).or_default() += bodies.saturating_sub(stats.transient_bytes.min(stats.memory_bytes));
         }
-        summarise(broker, sizes)
+        summarise(broker, sizes, store_bytes)
     })
 }
 
-fn summarise(broker: &Broker, sizes: BTreeMap<GroupId, u64>) -> Usage {
+/// The bytes of some queues and streams together.
+#[derive(Default)]
+struct Sum {
+    queues: u64,
+    streams: u64,
+}
+
+impl Sum {
+    fn add(&mut self, kind: QueueKind, bytes: u64) {
+        *if kind == QueueKind::Stream { &mut self.streams } else { &mut self.queues } += bytes;
+    }
+
+    /// Streams have files of their own, so the size of the queues' stores does not bound them.
+    fn capped(&self, store_bytes: u64) -> u64 {
+        self.queues.min(store_bytes) + self.streams
+    }
+}
+
+fn summarise(broker: &Broker, sizes: BTreeMap<GroupId, u64>, store_bytes: u64) -> Usage {
     let view = broker.metadata().projections().load();
     let sizes = sizes.into_iter().filter(|(_, bytes)| *bytes > 0);
     let mut queues: Vec<_> = sizes.filter_map(|(group, bytes)| Some((view.queue_of_group(group)?, bytes))).collect();
     queues.sort_by_key(|(_, bytes)| Reverse(*bytes));
 
-    let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut total = Sum::default();
+    let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
     for (queue, bytes) in &queues {
-        *sums.entry(&*queue.vhost).or_default() += *bytes;
+        total.add(queue.kind, *bytes);
+        sums.entry(&*queue.vhost).or_default().add(queue.kind, *bytes);
     }
-    let mut vhosts: Vec<VhostUsage> =
-        sums.into_iter().map(|(name, bytes)| VhostUsage { name: name.to_owned(), bytes }).collect();
+    let vhosts =
+        sums.into_iter().map(|(name, sum)| VhostUsage { name: name.to_owned(), bytes: sum.capped(store_bytes) });
+    let mut vhosts: Vec<VhostUsage> = vhosts.collect();
     vhosts.sort_by_key(|vhost| Reverse(vhost.bytes));
-    let bytes = vhosts.iter().map(|vhost| vhost.bytes).sum();
+    let bytes = total.capped(store_bytes);
     vhosts.truncate(MAX_LISTED);
 
     let listed = queues.into_iter().take(MAX_LISTED).map(|(queue, bytes)| QueueUsage {
