@@ -14,6 +14,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
+mod body_id;
 pub mod capabilities;
 pub mod dead_letter;
 pub mod direct_reply;

@@ -1,7 +1,9 @@
 //! Encodes requests as log commands on the leader, in the machine version that the group has.
 
-use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, UnsupportedVersion};
+use bytes::BytesMut;
+use warren_proto::batch::{BatchBuilder, MAX_COMMANDS, MIN_SHARED_BYTES, UnsupportedVersion};
 use warren_proto::ids::{GroupId, MachineVersion};
+use warren_proto::message::annotations::body_id;
 
 use super::codec::{
     MAX_ANNOTATIONS, PUT, Source, put_cancel_scheduled, put_claim, put_defer, put_delete, put_enqueue, put_features,
@@ -14,7 +16,8 @@ use super::deferral::Claim;
 use super::handling::{Handling, Operation};
 use super::options::{Scheduled, Via};
 use super::outbox::codec::{STEPS, is_too_long, put_close, put_stamp, put_steps};
-use super::version::{MV1, MV2, MV4, MV5, MV6, MV7, MV8, MV9, MV10};
+use super::version::{MV1, MV2, MV4, MV5, MV6, MV7, MV8, MV9, MV10, MV11};
+use crate::StoredMessage;
 use crate::enqueuer::Origin;
 use crate::msg_ids::MsgIds;
 use crate::outbox::{Stamp, Step};
@@ -79,7 +82,8 @@ impl Encoder {
 
         if let Command::Enqueue(enqueue) = request {
             let source = enqueue.origin.map_or(Source::Untracked, |origin| self.source(origin, out));
-            return Ok(out.push(needed, |bytes| put_enqueue(bytes, source, enqueue))?);
+            return self
+                .push_message(needed, parts(&enqueue.message), out, |bytes| put_enqueue(bytes, source, enqueue));
         }
         Ok(out.push(needed, |bytes| request.encode(self.version, bytes))?)
     }
@@ -91,35 +95,34 @@ impl Encoder {
             Operation::Enqueue(enqueue, handling) => {
                 self.check_version(MV4, out)?;
                 let source = enqueue.origin.map_or(Source::Untracked, |origin| self.source(origin, out));
-                Ok(out.push(MV4, |bytes| {
+                self.push_message(MV4, parts(&enqueue.message), out, |bytes| {
                     put_handling(bytes, handling);
                     put_enqueue(bytes, source, enqueue);
-                })?)
+                })
             }
             Operation::Put(enqueue, handling, put) => {
                 self.check_version(MV5, out)?;
                 let source = enqueue.origin.map_or(Source::Untracked, |origin| self.source(origin, out));
-                Ok(out.push(MV5, |bytes| {
+                self.push_message(MV5, parts(&enqueue.message), out, |bytes| {
                     bytes.extend_from_slice(&[PUT, *put as u8]);
                     put_handling(bytes, handling);
                     put_enqueue(bytes, source, enqueue);
-                })?)
+                })
             }
             Operation::Stamped(publish) => {
                 self.check_version(MV5, out)?;
                 let source = publish.enqueue.origin.map_or(Source::Untracked, |origin| self.source(origin, out));
-                Ok(out.push(MV5, |bytes| {
+                self.push_message(MV5, parts(&publish.enqueue.message), out, |bytes| {
                     put_stamp(bytes, publish.stamp, publish.handling.as_ref());
                     put_enqueue(bytes, source, &publish.enqueue);
-                })?)
+                })
             }
             Operation::Outbox(steps) => self.encode_steps(MV5, STEPS, steps, out),
             Operation::Results(steps) => self.encode_steps(MV8, RESULT_STEPS, steps, out),
             Operation::Stage(stage) => {
                 self.check_version(MV8, out)?;
-                Ok(out.push(MV8, |bytes| {
-                    put_stage(bytes, &stage.targets, &stage.message.meta(), &stage.message.body())
-                })?)
+                let [meta, body] = parts(&stage.message);
+                self.push_message(MV8, [meta, body], out, |bytes| put_stage(bytes, &stage.targets, meta, body))
             }
             Operation::Commit(commit) => self.encode_commit(std::iter::empty(), commit, out),
             Operation::Close(name) => {
@@ -199,7 +202,7 @@ impl Encoder {
         }
 
         for (targets, [meta, body]) in stages {
-            out.push(MV8, |bytes| put_stage(bytes, targets, meta, body))?;
+            self.push_message(MV8, [meta, body], out, |bytes| put_stage(bytes, targets, meta, body))?;
         }
         Ok(out.push(MV8, |bytes| commit.encode(self.version, bytes))?)
     }
@@ -209,7 +212,7 @@ impl Encoder {
         self.check_version(schedule.min_version(), out)?;
         let source = enqueue.origin.map_or(Source::Untracked, |origin| self.source(origin, out));
 
-        Ok(out.push(schedule.min_version(), |bytes| {
+        self.push_message(schedule.min_version(), parts(&enqueue.message), out, |bytes| {
             put_schedule(bytes, *schedule);
             match *via {
                 Via::Client => put_handling(bytes, handling),
@@ -220,7 +223,7 @@ impl Encoder {
                 }
             }
             put_enqueue(bytes, source, enqueue);
-        })?)
+        })
     }
 
     /// [`encode_handled`](Self::encode_handled) for a put. From version 5.
@@ -236,11 +239,11 @@ impl Encoder {
         let version = if put == Put::Retried { MV7 } else { MV5 };
         self.check_version(version, out)?;
         let source = self.source(origin, out);
-        Ok(out.push(version, |bytes| {
+        self.push_message(version, [meta, body], out, |bytes| {
             bytes.extend_from_slice(&[PUT, put as u8]);
             put_handling(bytes, handling);
             put_publish(bytes, source, attributes, meta, body);
-        })?)
+        })
     }
 
     /// [`encode_publish`](Self::encode_publish) with a [`Handling`]. From version 4.
@@ -255,10 +258,10 @@ impl Encoder {
     ) -> Result<u16, EncodeError> {
         self.check_version(MV4, out)?;
         let source = self.source(origin, out);
-        Ok(out.push(MV4, |bytes| {
+        self.push_message(MV4, [meta, body], out, |bytes| {
             put_handling(bytes, handling);
             put_publish(bytes, source, attributes, meta, body);
-        })?)
+        })
     }
 
     /// [`encode_publish`](Self::encode_publish) for an envelope of another queue's outbox. From version 5.
@@ -273,10 +276,10 @@ impl Encoder {
     ) -> Result<u16, EncodeError> {
         self.check_version(MV5, out)?;
         let source = self.source(origin, out);
-        Ok(out.push(MV5, |bytes| {
+        self.push_message(MV5, [meta, body], out, |bytes| {
             put_stamp(bytes, stamp, handling);
             put_publish(bytes, source, attributes, meta, body);
-        })?)
+        })
     }
 
     /// Checks the version, and that the batch has room. Call it before [`source`](Self::source), which records the
@@ -307,8 +310,35 @@ impl Encoder {
             return Err(EncodeError::BatchFull);
         }
         let source = self.source(origin, out);
-        Ok(out.push(MV1, |bytes| put_publish(bytes, source, attributes, meta, body))?)
+        self.push_message(MV1, [meta, body], out, |bytes| put_publish(bytes, source, attributes, meta, body))
     }
+
+    /// Appends a command that ends with a message, and shares the message's body if it has an id.
+    #[inline]
+    fn push_message(
+        &self,
+        needed: MachineVersion,
+        [meta, body]: [&[u8]; 2],
+        out: &mut BatchBuilder,
+        encode: impl FnOnce(&mut BytesMut),
+    ) -> Result<u16, EncodeError> {
+        let position = out.push(needed, encode)?;
+
+        // A restore can bring an id into a cluster that may still be rolled back. Its logs must stay readable to the
+        // previous release, so the id has no effect before version 11.
+        if body.len() >= MIN_SHARED_BYTES
+            && self.version >= MV11
+            && let Some(id) = body_id(meta)
+        {
+            out.share_body(id, body.len());
+        }
+        Ok(position)
+    }
+}
+
+/// A message's meta and body.
+fn parts(message: &StoredMessage) -> [&[u8]; 2] {
+    message.container().split_at(message.meta_size() as usize).into()
 }
 
 /// Whether a modification has more ids or annotations than one command may carry.

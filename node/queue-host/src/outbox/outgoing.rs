@@ -71,6 +71,13 @@ impl Outgoing {
         }
     }
 
+    /// Gives the message the id by which its targets share its body.
+    pub fn set_body_id(&mut self, id: u64) {
+        let (Form::Dead(Rewritten { message, .. }) | Form::Released(Released { message, .. }) | Form::Result(message)) =
+            &mut self.form;
+        *message = message.with_body_id(id);
+    }
+
     /// The message as an exchange has released it, if one has.
     pub fn released(&self) -> Option<&Released> {
         match &self.form {

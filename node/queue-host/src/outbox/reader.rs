@@ -12,6 +12,7 @@ use super::outgoing::Outgoing;
 use super::quota::Quota;
 use super::source::Summary;
 use super::worker::Context;
+use crate::body_id;
 use crate::dead_letter::DropCause;
 use crate::queue_rpc::protocol::{Body, load};
 
@@ -26,12 +27,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Reader {
     pub quota: Quota,
     paused_until: Instant,
+    /// A random number, drawn when it is first needed. A letter's body id is this number plus its position.
+    body_id_base: Option<u64>,
 }
 
 impl Reader {
     pub fn new(cx: &Context) -> Self {
         let quota = Quota::new(cx.router.sessions().budget().dead_letters.clone());
-        Reader { quota, paused_until: Instant::now() }
+        Reader { quota, paused_until: Instant::now(), body_id_base: None }
     }
 
     /// Reads a prefix of `letters`, which is empty while memory is short or storage fails. A permanently lost message
@@ -63,13 +66,16 @@ impl Reader {
         let grant = Arc::new(grant);
         let mut contents = Vec::with_capacity(bodies.len());
         for (letter, body) in letters.iter().zip(bodies) {
-            let content = match body {
+            let mut content = match body {
                 Body::Here(container) => Outgoing::new(container, letter, &cx.name.queue, outbox, Arc::clone(&grant)),
                 Body::Gone if is_only_copy => None,
                 Body::Gone | Body::Unreadable | Body::InLog(..) | Body::InStore(..) => break,
             };
-            match &content {
-                Some(content) => content.check_for_retry_loop(&cx.router, cx.group),
+            match &mut content {
+                Some(content) => {
+                    content.check_for_retry_loop(&cx.router, cx.group);
+                    self.assign_body_id(cx, outbox, letter, content);
+                }
                 None => cx.dropped(outbox, DropCause::Unreadable, 1),
             }
             contents.push(content.map(Arc::new));
@@ -80,6 +86,21 @@ impl Reader {
             self.paused_until = Instant::now() + RETRY_INTERVAL;
         }
         contents
+    }
+
+    /// Gives a large message an id if its route has several queues. A letter is read again for each target that has
+    /// fallen behind, and gets the same id each time.
+    fn assign_body_id(&mut self, cx: &Context, outbox: &Summary, letter: &Letter, content: &mut Outgoing) {
+        let message = content.message();
+        if !body_id::may_get_id(message.head(), message.body(), &cx.router.flags) {
+            return;
+        }
+
+        let route = content.route(&cx.router, &cx.name, &outbox.address.exchange);
+        if route.queues.is_ok_and(|queues| body_id::is_fan_out(&queues)) {
+            let base = *self.body_id_base.get_or_insert_with(warren_env::random::id);
+            content.set_body_id(base.wrapping_add(letter.position));
+        }
     }
 }
 

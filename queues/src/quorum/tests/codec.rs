@@ -114,3 +114,44 @@ fn a_full_batch_takes_no_more() {
     }
     assert_eq!(encoder.encode(&Command::Continue, &mut batch), Err(EncodeError::BatchFull));
 }
+
+#[test]
+fn a_body_with_an_id_is_shared_from_version_11() {
+    use warren_proto::batch::{MIN_SHARED_BYTES, shared_bodies};
+    use warren_proto::message::Message;
+
+    use crate::outbox::{Epoch, Stamp};
+    use crate::quorum::{Attributes, Commit, Handling, MV10, MV11};
+
+    let body = [7; MIN_SHARED_BYTES];
+    let plain = Message::new(&mut BytesMut::new(), "news", b"", &[0, 0], Bytes::new());
+    let with_id = plain.with_body_id(9);
+
+    // Encodes the message in each command that takes one, and counts the shared bodies.
+    let shared = |version: MachineVersion, head: &[u8]| {
+        let encoder = Encoder::for_group(version);
+        let out = &mut BatchBuilder::new(version);
+        let origin = Origin { session: SessionRef::default(), seq: 1 };
+        let attributes = &Attributes::default();
+        let handling = &Handling::default();
+        let stamp = Stamp { epoch: Epoch(1), seq: 1, floor: 1 };
+        let message = StoredMessage::new(head.len() as u32, [head, &body].concat().into()).unwrap();
+        let enqueue = Enqueue { origin: None, delivery_count: 0, priority: None, ttl_ms: None, message };
+        let commit = Commit::new(origin.session, 1, Epoch(1), 1, Vec::new());
+
+        encoder.encode(&Command::Enqueue(enqueue), out).unwrap();
+        encoder.encode_publish(origin, attributes, head, &body, out).unwrap();
+        encoder.encode_handled(origin, attributes, handling, head, &body, out).unwrap();
+        encoder.encode_put(origin, attributes, (handling, crate::Put::Retried), head, &body, out).unwrap();
+        encoder.encode_stamped(origin, stamp, attributes, None, [head, &body], out).unwrap();
+        encoder.encode_commit([(&[][..], [head, &body[..]])].into_iter(), &commit, out).unwrap();
+
+        let entry = out.finish(0);
+        let bodies = shared_bodies(&entry);
+        assert!(bodies.iter().all(|(row, range)| row.key.id == 9 && entry[range.clone()] == body));
+        bodies.len()
+    };
+    assert_eq!(shared(MV11, with_id.head()), 6);
+    assert_eq!(shared(MV11, plain.head()), 0);
+    assert_eq!(shared(MV10, with_id.head()), 0);
+}

@@ -10,6 +10,7 @@ use warren_error::{BrokerError, CommitRefusal, Precondition};
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::GroupId;
 
+use crate::body_id;
 use crate::queue_rpc::protocol::{CommitRequest, QueueReply, QueueRequest, QueuedMessage, Settlement};
 use crate::route::Route;
 use crate::session::transaction::BufferedPublish;
@@ -120,6 +121,10 @@ impl Session {
         settlements: Vec<(u64, Unacked, Settlement)>,
     ) -> Result<(), BrokerError> {
         commit.follow_deletions(self.driver.router.metadata());
+        for BufferedPublish { route, message, .. } in &mut commit.publishes {
+            body_id::assign(message, &route.queues, &self.driver.router.flags);
+        }
+
         let correlation = match self.request_commit(&commit, &settlements) {
             Ok(correlation) => correlation,
             Err(reason) => {

@@ -34,6 +34,7 @@ use super::driver::Driver;
 use super::driver::table::StreamTable;
 use super::ordered::{OrderedStream, PendingPublish};
 use super::report::Reporting;
+use crate::body_id;
 use crate::queue::put::is_put;
 use crate::queue_rpc::protocol::QueuedMessage;
 use crate::route::Route;
@@ -217,9 +218,11 @@ impl Publishing {
     }
 
     /// Hands a message to those of `targets` that are no mailboxes.
-    fn enqueue_at_all(&mut self, driver: &mut Driver, targets: &[Arc<QueueTarget>], publish: PendingPublish) {
+    fn enqueue_at_all(&mut self, driver: &mut Driver, targets: &[Arc<QueueTarget>], mut publish: PendingPublish) {
         let mut others = targets.iter().filter(|target| !qos0_publish::is_mailbox(target));
         let Some(last) = others.next_back() else { return };
+        body_id::assign(&mut publish.message, targets, &driver.router.flags);
+
         if self.needs_backlog(driver, targets.len()) {
             return self
                 .backlog
