@@ -27,7 +27,8 @@ use super::pacing::ReadWaits;
 use super::protocol::{QueueEvent, ToQueue, ToSession};
 use super::read_ahead::{self, Loaded, READ_AHEAD_BYTES, ReadAhead};
 use super::registry::Sessions;
-use super::{shared_frame, wire};
+use super::shared_frame::{self, Sharing};
+use super::wire;
 use crate::direct_reply::flow::InTransit;
 use crate::mqtt::mailbox::{MailBatch, Mailboxes};
 
@@ -49,7 +50,7 @@ pub(super) enum Outgoing {
 pub(super) enum Parcel {
     Single(Outgoing),
     /// Requests that go into [frames of their own](shared_frame), in which they share their messages.
-    Shared(Vec<ToQueue>),
+    Shared(Vec<ToQueue>, Sharing),
     /// A direct reply, with its place in the peer's window.
     Reply(ToSession, InTransit),
 }
@@ -176,8 +177,8 @@ async fn forward(
         while let Some(Addressed { parcel, start }) = backlog.messages.pop_front() {
             let outgoing = match parcel {
                 Parcel::Single(outgoing) => outgoing,
-                Parcel::Shared(requests) => {
-                    out.send_shared(requests, start).await;
+                Parcel::Shared(requests, sharing) => {
+                    out.send_shared(requests, sharing, start).await;
                     continue;
                 }
                 Parcel::Reply(to, transit) => {
@@ -294,11 +295,11 @@ impl Outlet {
         }
     }
 
-    async fn send_shared(&mut self, requests: Vec<ToQueue>, start: Option<u64>) {
+    async fn send_shared(&mut self, requests: Vec<ToQueue>, sharing: Sharing, start: Option<u64>) {
         self.flush().await;
         self.is_retained = false;
         self.start = start;
-        for payload in shared_frame::encode(requests, FRAME_BYTES) {
+        for payload in shared_frame::encode(requests, FRAME_BYTES, sharing) {
             self.send(payload).await;
         }
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use warren_cluster::clock::{ClusterClock, now_ms};
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::metadata::Metadata;
 use warren_metastore::projections::QueueTarget;
 use warren_proto::ids::{GroupId, NodeId};
@@ -22,7 +23,8 @@ use warren_raft::transport::{PeerStatus, Transport};
 use super::forwarder::{Drops, Forwarder, Outgoing, Parcel, encode, put_on_lane};
 use super::pacing::{self, ReadWaits};
 use super::protocol::{QueueItem, ToQueue, ToSession};
-use super::{shared_frame, wire};
+use super::shared_frame::{self, Sharing};
+use super::wire;
 use crate::direct_reply::NO_QUEUE;
 use crate::direct_reply::flow::InTransit;
 use crate::evictions::Evictions;
@@ -212,19 +214,19 @@ impl QueueTransport {
 
     /// [`to_queue`](Self::to_queue) for all that a session has gathered. Each peer gets a message
     /// once, even if the message goes to several queues there.
-    pub(crate) fn to_queues(&self, requests: &mut Vec<(NodeId, ToQueue)>) {
-        let may_share = |(node, to): &(NodeId, ToQueue)| *node != self.me && shared_frame::may_share(to);
-        if requests.len() < 2 || !requests.iter().any(may_share) {
+    pub(crate) fn to_queues(&self, requests: &mut Vec<(NodeId, ToQueue)>, flags: &FeatureFlags) {
+        if !shared_frame::may_share(requests.iter().filter(|(node, _)| *node != self.me).map(|(_, to)| to)) {
             return requests.drain(..).for_each(|(node, to)| self.to_queue(node, to));
         }
 
+        let sharing = if flags.has(Release::V0_11) { Sharing::AcrossFrames } else { Sharing::WithinFrames };
         while let Some(&(node, _)) = requests.first() {
             let of_node: Vec<ToQueue> =
                 requests.extract_if(.., |(other, _)| *other == node).map(|(_, to)| to).collect();
-            if node == self.me || of_node.iter().filter(|to| shared_frame::may_share(to)).nth(1).is_none() {
+            if node == self.me || !shared_frame::may_share(of_node.iter()) {
                 of_node.into_iter().for_each(|to| self.to_queue(node, to));
             } else if self.is_up(node) {
-                self.enqueue(node, Parcel::Shared(of_node));
+                self.enqueue(node, Parcel::Shared(of_node, sharing));
             }
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_env::time::Instant;
+use warren_proto::batch::shared_bodies;
 use warren_proto::peer::{RaftBatch, RaftMessageKind};
 
 use super::outgoing::entry_bytes;
@@ -48,10 +49,11 @@ impl WriteBacklog {
 }
 
 /// Copies entries that are a minor part of their receive buffer. Caches count an entry's length, while a slice keeps
-/// the whole buffer alive.
+/// the whole buffer alive. The transport has already rebuilt each entry with shared bodies in a buffer of its own.
 pub(super) fn detach_entries(batch: &mut RaftBatch) {
     let minor = SMALL_ENTRY.max(batch.messages.iter().map(entry_bytes).sum::<usize>() / 4);
-    for entry in batch.messages.iter_mut().flat_map(|m| &mut m.entries).filter(|entry| entry.data.len() < minor) {
+    let is_minor_slice = |data: &Bytes| data.len() < minor && shared_bodies(data).is_empty();
+    for entry in batch.messages.iter_mut().flat_map(|m| &mut m.entries).filter(|entry| is_minor_slice(&entry.data)) {
         entry.data = Bytes::copy_from_slice(&entry.data);
     }
 }

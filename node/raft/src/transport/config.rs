@@ -38,7 +38,7 @@ pub struct TransportConfig {
     /// When a silent peer is suspected, and when it is gone.
     pub suspicion: Suspicion,
     /// Bytes that a peer may have on their way to this node on one connection. They take memory here only while a lane
-    /// is [throttled](super::Transport::throttle).
+    /// is [throttled](super::Transport::throttle). Each lane also keeps about this many bytes of recent shared bodies.
     pub receive_window: u32,
     /// Decides at each handshake whether two nodes are compatible. Without one, all are.
     pub introduction: Option<Arc<dyn Introduction>>,

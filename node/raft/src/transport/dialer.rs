@@ -16,6 +16,7 @@ use warren_net::tcp::Address as _;
 use warren_proto::ids::NodeId;
 use warren_proto::peer::{Beat, BeatPace, Frame, LaneReceipt, frame};
 
+use super::bodies::BodySender;
 use super::dial::{self, DialError, Dialed, Reach};
 use super::fragment;
 use super::lane::{Lane, OnBreak, Outbox};
@@ -426,6 +427,7 @@ impl LaneDialer {
         let response = response.map_err(unreachable)?;
 
         outbox.set_fragments(response.metadata().contains_key(fragment::HEADER));
+        outbox.set_body_sender(BodySender::offered_in(response.metadata()));
         outbox.resume(Position::read(response.metadata()));
         outbox.opened();
         Ok(response)

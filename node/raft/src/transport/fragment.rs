@@ -19,7 +19,7 @@ const MIN_FRAGMENTED: usize = 1 << 20;
 const FRAGMENT_BYTES: usize = 256 << 10;
 
 /// The payloads of a frame, in the order that numbers them.
-fn payloads(frame: &mut Frame) -> Vec<&mut Bytes> {
+pub(super) fn payloads(frame: &mut Frame) -> Vec<&mut Bytes> {
     let mut all = Vec::new();
     match &mut frame.kind {
         Some(frame::Kind::Broker(payload)) => all.push(payload),
@@ -32,7 +32,12 @@ fn payloads(frame: &mut Frame) -> Vec<&mut Bytes> {
                 }
             }
         }
-        Some(frame::Kind::Beat(_) | frame::Kind::Open(_) | frame::Kind::Fragment(_)) | None => {}
+        Some(frame::Kind::Abridged(abridged)) => {
+            all = abridged.frame.as_deref_mut().map(payloads).unwrap_or_default();
+            all.extend(&mut abridged.bodies);
+        }
+        Some(frame::Kind::Beat(_) | frame::Kind::Open(_) | frame::Kind::Fragment(_) | frame::Kind::AgeBodies(_))
+        | None => {}
     }
     all
 }
@@ -51,7 +56,7 @@ pub(super) fn split(mut frame: Frame) -> VecDeque<Frame> {
     frames
 }
 
-/// Fragments that do not add up to their frame's payloads.
+/// Fragments or shared bodies that do not add up to their frame's payloads.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Malformed;
 

@@ -11,8 +11,10 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 use prost::Message;
 use warren_env::time::Instant;
+use warren_proto::batch::MIN_SHARED_BYTES;
 use warren_proto::peer::{Frame, LaneOpen, frame};
 
+use super::bodies::BodySender;
 use super::fragment;
 use super::marks::Marker;
 use super::receipt::Position;
@@ -116,6 +118,8 @@ pub(crate) struct Outbox {
     state: Mutex<State>,
     frames: AtomicUsize,
     bytes: AtomicUsize,
+    /// Bytes of the frames that streams have sent, without the bodies that they left out.
+    sent: AtomicU64,
 }
 
 struct State {
@@ -130,8 +134,8 @@ struct State {
     waker: Option<Waker>,
     /// Whether that stream's listener takes fragments.
     fragments: bool,
-    /// Bytes of the frames that streams have taken.
-    sent: u64,
+    /// Set if that stream's listener takes abridged frames, until the stream takes it with its first frames.
+    body_sender: Option<BodySender>,
     /// Bytes of the retained frames in `waiting` and `in_flight`.
     retained_bytes: usize,
 }
@@ -170,10 +174,11 @@ impl Outbox {
                 attempt: next_attempt(),
                 waker: None,
                 fragments: false,
-                sent: 0,
+                body_sender: None,
             }),
             frames: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
+            sent: AtomicU64::new(0),
         }
     }
 
@@ -232,6 +237,7 @@ impl Outbox {
             taken: VecDeque::new(),
             count: 0,
             fragments: false,
+            bodies: None,
             parts: VecDeque::new(),
             marker,
         }
@@ -248,7 +254,7 @@ impl Outbox {
     }
 
     pub(crate) fn sent_bytes(&self) -> u64 {
-        self.state.lock().sent
+        self.sent.load(Ordering::Relaxed)
     }
 
     /// Number of frames that wait for a stream or a receipt.
@@ -265,6 +271,11 @@ impl Outbox {
     /// Says whether the listener takes fragments, before the stream is [opened](Self::opened).
     pub(crate) fn set_fragments(&self, fragments: bool) {
         self.state.lock().fragments = fragments;
+    }
+
+    /// Says whether the listener takes abridged frames, before the stream is [opened](Self::opened).
+    pub(super) fn set_body_sender(&self, sender: Option<BodySender>) {
+        self.state.lock().body_sender = sender;
     }
 
     /// Says how far earlier streams got, if the listener sends receipts, before the stream is [opened](Self::opened).
@@ -374,6 +385,7 @@ pub(crate) struct LaneStream {
     /// Frames taken so far.
     count: u64,
     fragments: bool,
+    bodies: Option<BodySender>,
     /// What is left of a fragmented frame.
     parts: VecDeque<Frame>,
     marker: Option<Marker>,
@@ -402,15 +414,16 @@ impl Stream for LaneStream {
             // being reported.
             if !matches!(state.phase, LaneState::Open) || state.waiting.is_empty() {
                 state.waker = Some(cx.waker().clone());
-                return Poll::Pending;
+                drop(state);
+                return this.bodies.as_mut().map_or(Poll::Pending, |bodies| bodies.poll_aging(cx).map(Some));
             }
 
-            this.fragments = state.fragments;
+            if this.count == 0 {
+                this.fragments = state.fragments;
+                this.bodies = state.body_sender.take();
+            }
             std::mem::swap(&mut state.waiting, &mut this.taken);
             for queued in &this.taken {
-                // Measure a large frame again, because `push` may have capped its recorded length.
-                let size = if queued.len > fragment::LARGE { queued.frame.encoded_len() } else { queued.len };
-                state.sent += size as u64;
                 this.count += 1;
                 if queued.on_break == OnBreak::Resend && state.receipts {
                     let position = Some(Position { stream: this.attempt, frame: this.count });
@@ -428,12 +441,20 @@ impl Stream for LaneStream {
             }
         }
 
-        let Some(Queued { frame, len, .. }) = this.taken.pop_front() else {
+        let Some(Queued { mut frame, len, .. }) = this.taken.pop_front() else {
             return Poll::Pending;
         };
         this.outbox.frames.fetch_sub(1, Ordering::Relaxed);
         this.outbox.bytes.fetch_sub(len, Ordering::Relaxed);
-        if this.fragments && len > fragment::LARGE {
+        if let Some(bodies) = this.bodies.as_mut().filter(|_| len > MIN_SHARED_BYTES) {
+            frame = bodies.abridge(frame);
+        }
+
+        // Measure the frame again if it has shrunk, or if `push` may have capped its recorded length.
+        let is_abridged = matches!(frame.kind, Some(frame::Kind::Abridged(_)));
+        let size = if is_abridged || len > fragment::LARGE { frame.encoded_len() } else { len };
+        this.outbox.sent.fetch_add(size as u64, Ordering::Relaxed);
+        if this.fragments && size > fragment::LARGE {
             this.parts = fragment::split(frame);
             return Poll::Ready(this.parts.pop_front());
         }

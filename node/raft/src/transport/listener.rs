@@ -24,6 +24,7 @@ use warren_proto::peer::{
     RelayRequest, challenge_reply, challenge_request, frame,
 };
 
+use super::bodies::{self, BodyReceiver};
 use super::call::{CallHandler, Caller, IncomingCall, Replies};
 use super::connection::{AuthState, Connection, PeerIdentity};
 use super::encryption;
@@ -287,6 +288,10 @@ impl PeerService {
         Ok(peer)
     }
 
+    fn body_table_bytes(&self) -> usize {
+        self.inner.receive_window as usize
+    }
+
     /// Reads a lane until it ends, is succeeded, or the transport stops.
     async fn deliver(
         self,
@@ -299,6 +304,7 @@ impl PeerService {
     ) {
         let process = ProcessId { incarnation: peer.incarnation, start: peer.start };
         let mut reassembly = Reassembly::default();
+        let mut bodies = BodyReceiver::new(self.body_table_bytes(), self.inner.recent_bodies.clone());
         let mut data_at_last_sample = 0;
         let marker = self.inner.marker(peer.node);
         loop {
@@ -336,6 +342,15 @@ impl PeerService {
 
             let bytes = frame.encoded_len();
             inlet.received.fetch_add(bytes as u64, Ordering::Relaxed);
+            let frame = match bodies.restore(frame).await {
+                Ok(Some(frame)) => frame,
+                Ok(None) => continue,
+                Err(Malformed) => {
+                    warn!(peer = %peer.name, ?lane, "malformed shared bodies, closing the lane");
+                    break;
+                }
+            };
+
             if let Some(frame::Kind::Beat(beat)) = &frame.kind {
                 self.inner.record_beat(peer.node, process, beat);
                 let mut answers = !self.inner.replies_by_beat(peer.node, beat) && beat.sequence % BEATS_PER_REPLY == 0;
@@ -432,6 +447,7 @@ impl Peer for PeerService {
         for offered in [fragment::HEADER, relay::HEADER] {
             response.metadata_mut().insert(offered, MetadataValue::from_static("1"));
         }
+        bodies::offer(self.body_table_bytes(), response.metadata_mut());
         Ok(response)
     }
 

@@ -5,6 +5,8 @@
 //! delivered at most once, and where frames may have been lost both ends learn of it by a [`PeerEvent::Gap`]. Only
 //! [retained](Transport::send_retained) frames are sent again.
 //!
+//! A body that the payloads of many queues share crosses a lane once (see `bodies.rs`).
+//!
 //! Every connection starts with a challenge (see `secret.rs`); until it is passed the listener serves nothing else.
 //! Between hosts the challenge runs inside mutual TLS, with the certificates of [`TransportConfig::tls`] or with a key
 //! that is derived from the secret (see `encryption.rs`).
@@ -12,6 +14,7 @@
 //! A peer that cannot be dialled is reached through other nodes (see `relay.rs`), so every node that is connected to
 //! the cluster at all talks to every other.
 
+mod bodies;
 mod call;
 mod config;
 mod connection;
@@ -90,6 +93,8 @@ use listener::Inlet;
 use liveness::{Departure, Detector};
 use resolver::Resolver;
 use threads::Threads;
+
+use crate::meter::Meter;
 
 /// The version of the peer protocol that this binary speaks.
 const PROTOCOL: u32 = 1;
@@ -171,6 +176,8 @@ pub(crate) struct Inner {
     /// See [`Transport::window_scale`].
     window_scale: AtomicUsize,
     receive_window: u32,
+    /// Counts the recent bodies that the lanes from all peers keep.
+    recent_bodies: Meter,
     throttles: [std::sync::OnceLock<Throttle>; Lane::COUNT],
     call_handler: RwLock<Option<Arc<dyn CallHandler>>>,
     marks: RwLock<Option<Arc<dyn Marks>>>,
@@ -255,6 +262,7 @@ impl Transport {
             waiting_limit: AtomicUsize::new(usize::MAX),
             window_scale: AtomicUsize::new(1),
             receive_window: config.receive_window,
+            recent_bodies: Meter::new(usize::MAX),
             throttles: Default::default(),
             call_handler: RwLock::default(),
             marks: RwLock::default(),

@@ -126,6 +126,36 @@ async fn frames_arrive_once_and_in_order_on_every_lane_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shared_body_crosses_each_connection_once() {
+    // Large enough to be fragmented, to exceed the table, and to be rebuilt on a blocking thread.
+    const BODY: usize = 9 << 20;
+    let (a, b, ..) = pair();
+    let append = bodies::tests::append(&[vec![(1, BODY)]]);
+    let (arrived, mut arrivals) = tokio::sync::mpsc::unbounded_channel();
+    b.on_frame(Lane::Append, Arc::new(move |_, frame| drop(arrived.send(frame))));
+
+    // The frames are queued together, so that no pause between them lets the table age.
+    let remote = a.inner.remote(b.me()).unwrap();
+    let lane = &remote.lanes[Lane::Append.number()];
+    let mut events = a.events();
+    for connections in 1..=2 {
+        for _ in 0..3 {
+            push(&a, b.me(), Lane::Append, append.clone()).await;
+        }
+        for _ in 0..3 {
+            assert!(arrivals.recv().await.unwrap() == append);
+        }
+        assert_eq!(lane.sent_bytes() / BODY as u64, connections);
+
+        remote.silences.send_modify(|count| *count += 1);
+        while !matches!(events.recv().await.unwrap(), PeerEvent::Gap(_, Lane::Append)) {}
+    }
+    eventually(|| b.recent_body_bytes() == 0).await;
+    a.shutdown().await;
+    b.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_is_up_when_it_beats_and_down_when_its_process_ends_and_is_redialled() {
     let (a, b, addr_a, addr_b) = pair();
     let b_id = b.me();

@@ -42,6 +42,11 @@ impl Transport {
         }
         peers
     }
+
+    /// Bytes of the shared bodies that this node keeps so that its peers need not send them again.
+    pub fn recent_body_bytes(&self) -> usize {
+        self.inner.recent_bodies.used()
+    }
 }
 
 impl Inner {

@@ -146,7 +146,7 @@ impl Driver {
 
     /// Hands the requests to the transport, which ends the session's turn.
     pub fn send(&mut self) {
-        self.router.queue_transport().to_queues(&mut self.requests.list);
+        self.router.queue_transport().to_queues(&mut self.requests.list, &self.router.flags);
 
         let waits = self.streams.has_deferred();
         let load = self.streams.load();

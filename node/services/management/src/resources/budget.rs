@@ -45,7 +45,8 @@ pub async fn usage(broker: &Broker) -> BTreeMap<&'static str, Usage> {
     };
     let shares = Part::ALL.map(|part| (part.name(), Usage { used: used(part), limit: budget.share(part) as u64 }));
     let waiting = broker.transport().waiting().into_iter().flat_map(|(_, lanes)| lanes).sum::<usize>();
-    let bursts = budget.bursts().into_iter().chain([("peer_lanes", waiting, budget.peer_lanes())]);
+    let in_lanes = waiting + broker.transport().recent_body_bytes();
+    let bursts = budget.bursts().into_iter().chain([("peer_lanes", in_lanes, budget.peer_lanes())]);
     let bursts = bursts.map(|(name, used, limit)| (name, Usage { used: used as u64, limit: limit as u64 }));
     shares.into_iter().chain(bursts).collect()
 }
