@@ -1,8 +1,10 @@
 //! What a node asks of a log's database besides the log itself.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::{GroupId, MemberUid};
 
 use super::values::corrupt;
@@ -25,8 +27,9 @@ pub trait Database: LogStore {
     /// Tells the [hook](Self::on_corruption) of one of those, as a read of the missing entries would.
     fn report_incomplete(&self, _group: GroupId) {}
 
-    /// Lets the store write the formats that the previous release cannot read, such as shared bodies.
-    fn allow_new_formats(&self) {}
+    /// Says where to learn whether the store may write formats that the previous release cannot read, such as shared
+    /// bodies. That must not block, and once it is true it stays so.
+    fn allow_new_formats(&self, _is_allowed: Box<dyn Fn() -> bool + Send + Sync>) {}
 
     /// Says where to learn the limit of the disk alarm, for [`LogStore::has_room_above_limit`]. It must not block.
     fn follow_disk_limit(&self, _limit: Box<dyn Fn() -> u64 + Send + Sync>) {}
@@ -47,6 +50,20 @@ pub trait Database: LogStore {
     /// Durably puts copies in the place of the alive entries that have their index and term, if `member` is still the
     /// local one. Returns how many it has replaced.
     fn replace(&self, group: GroupId, member: MemberUid, entries: &[Entry]) -> Result<u64, StoreError>;
+
+    /// The other groups that refer to a shared body of `group` whose read has failed, each with the index of one such
+    /// entry. Replacing that entry heals the body.
+    fn sharers_of_damage(&self, _group: GroupId) -> BTreeMap<GroupId, u64> {
+        BTreeMap::new()
+    }
+
+    /// Calls `visit` with each shared body. It must be quick, since writes wait meanwhile.
+    fn for_each_body(&self, _visit: &mut dyn FnMut(BodyKey)) {}
+
+    /// The sizes of the shared bodies that each group refers to, counted in full for each reference.
+    fn referenced_bytes(&self) -> BTreeMap<GroupId, u64> {
+        BTreeMap::new()
+    }
 
     /// Copies what can be read of a group into a new file in `directory`.
     fn set_aside(
@@ -76,11 +93,11 @@ impl Database for RocksStore {
     }
 
     fn incomplete_groups(&self) -> Vec<GroupId> {
-        self.shared.incomplete.keys().copied().collect()
+        self.incomplete.keys().copied().collect()
     }
 
     fn report_incomplete(&self, group: GroupId) {
-        if let Some(entries) = self.shared.incomplete.get(&group) {
+        if let Some(entries) = self.incomplete.get(&group) {
             let _ =
                 self.report_corruption::<()>(group, Some(entries), Err(corrupt("a blob file is missing or too short")));
         }
@@ -88,6 +105,10 @@ impl Database for RocksStore {
 
     fn follow_disk_limit(&self, limit: Box<dyn Fn() -> u64 + Send + Sync>) {
         let _ = self.disk_limit.set(limit);
+    }
+
+    fn allow_new_formats(&self, is_allowed: Box<dyn Fn() -> bool + Send + Sync>) {
+        let _ = self.allows_new_formats.set(is_allowed);
     }
 
     fn on_corruption(&self, hook: OnCorruption) {
@@ -108,6 +129,18 @@ impl Database for RocksStore {
 
     fn replace(&self, group: GroupId, member: MemberUid, entries: &[Entry]) -> Result<u64, StoreError> {
         self.replace_entries(group, member, entries)
+    }
+
+    fn sharers_of_damage(&self, group: GroupId) -> BTreeMap<GroupId, u64> {
+        self.bodies.lock().sharers_of_damage(group)
+    }
+
+    fn for_each_body(&self, visit: &mut dyn FnMut(BodyKey)) {
+        self.bodies.lock().bodies().for_each(|(key, _)| visit(key));
+    }
+
+    fn referenced_bytes(&self) -> BTreeMap<GroupId, u64> {
+        self.bodies.lock().referenced_bytes_by_group()
     }
 
     fn set_aside(
