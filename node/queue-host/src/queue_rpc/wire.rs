@@ -60,7 +60,7 @@ pub fn encode_to_queue(to: ToQueue) -> peer::ToQueue {
         .collect();
     let position =
         to.position.map(|Position { session, number, chained }| peer::RequestPosition { session, number, chained });
-    peer::ToQueue { group: to.group.0, from: Some(session_id(to.from)), items, position }
+    peer::ToQueue { group: to.group.0, from: Some(session_id(to.from)), items, position, ..Default::default() }
 }
 
 fn encode_publish(message: QueuedMessage) -> peer::Publish {
@@ -146,6 +146,7 @@ pub fn encode_to_session(to: ToSession) -> peer::ToSession {
             correlations,
             first_seq: first_seq.unwrap_or(0),
             busy,
+            no_room: false,
         }),
         QueueEvent::ActivityChanged { tag } => Kind::ActivityChanged(tag),
         QueueEvent::Ping => Kind::Ping(peer::Ping {}),

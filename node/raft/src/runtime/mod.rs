@@ -266,6 +266,11 @@ impl<M: StateMachine> Host<M> {
         self.inner.disk.is_outlier()
     }
 
+    /// The bytes of entries that wait for the disk.
+    pub fn backlog_bytes(&self) -> usize {
+        self.inner.backlog.meter.used()
+    }
+
     /// Whether the disk is so far behind that appends should not be [delivered](Self::deliver) for the moment.
     pub fn is_backlogged(&self) -> bool {
         self.inner.backlog.should_pause(Instant::now())

@@ -14,7 +14,7 @@ use warren_env::time::Instant;
 use warren_net::is_local_host;
 use warren_net::tcp::Address as _;
 use warren_proto::ids::NodeId;
-use warren_proto::peer::{Beat, BeatPace, Frame, LaneReceipt, frame};
+use warren_proto::peer::{Beat, Frame, LaneReceipt, frame};
 
 use super::bodies::BodySender;
 use super::dial::{self, DialError, Dialed, Reach};
@@ -134,13 +134,13 @@ impl RemotePeer {
     }
 
     /// Sends a heartbeat.
-    pub(crate) fn beat(&self, sequence: u64, notice: u32, pace: BeatPace) {
+    pub(crate) fn beat(&self, beat: Beat) {
         let control = &self.lanes[Lane::Control.number()];
         if control.is_open() {
-            self.round_trip.lock().on_beat_sent(sequence);
+            self.round_trip.lock().on_beat_sent(beat.sequence);
             // A full lane drops the heartbeat, which is harmless: the peer takes any frame as a sign of life.
             let heard = self.heard.load(Ordering::Relaxed);
-            let beat = Beat { sequence, heard, notice, pace: pace.into() };
+            let beat = Beat { heard, ..beat };
             let _ = control.push(Frame { kind: Some(frame::Kind::Beat(beat)) }, OnBreak::Drop);
         }
     }

@@ -1,7 +1,7 @@
 //! Sends and receives heartbeats, and the *notice* that they carry: a few bits of state for the layer above.
 //!
 //! The lowest byte of a notice changes seldom, and its changes are announced. The rest is a *gauge*, which is read
-//! anew for each heartbeat.
+//! anew for each heartbeat. A heartbeat also says how much room the sender's disk has.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use warren_env::time::Instant;
 use warren_proto::ids::NodeId;
-use warren_proto::peer::{Beat, BeatPace};
+use warren_proto::peer::{Beat, BeatPace, DiskRoom};
 
 use super::liveness::{BEAT_INTERVAL, ProcessId};
 use super::pace::{self, Pacer};
@@ -64,6 +64,19 @@ impl Transport {
     pub fn notice_changes(&self) -> watch::Receiver<u64> {
         self.inner.notice_changes.subscribe()
     }
+
+    /// Sets the room on this node's disk, which every heartbeat carries from now on.
+    pub fn set_disk_room(&self, room: DiskRoom) {
+        *self.inner.disk_room.lock() = Some(room);
+    }
+
+    /// The room on the disks of this node and of the reachable peers that have reported theirs.
+    pub fn disk_rooms(&self) -> Vec<(NodeId, DiskRoom)> {
+        let own = self.inner.disk_room.lock().map(|room| (self.me(), room));
+        let detectors = self.inner.detectors.lock().clone();
+        let of_peers = detectors.iter().filter_map(|(node, peer)| Some((*node, peer.lock().disk_room()?)));
+        own.into_iter().chain(of_peers).collect()
+    }
 }
 
 impl Inner {
@@ -104,8 +117,9 @@ impl Inner {
             next = now + pace::interval(pace) + if leads { Duration::ZERO } else { FOLLOWER_BEAT_DELAY };
 
             let notice = self.notice.load(Ordering::Relaxed) | (gauge << GAUGE_SHIFT);
+            let beat = Beat { sequence, heard: 0, notice, pace: pace.into(), disk_room: *self.disk_room.lock() };
             for remote in self.remotes.read().values() {
-                remote.beat(sequence, notice, pace);
+                remote.beat(beat);
                 remote.check_replies(now, self.suspicion.max, stalled + skipped);
             }
             self.check_peers(now, stalled, pace);

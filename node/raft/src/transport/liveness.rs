@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use warren_env::time::Instant;
-use warren_proto::peer::{Beat, BeatPace};
+use warren_proto::peer::{Beat, BeatPace, DiskRoom};
 
 use super::duplicate::Incumbent;
 use super::heartbeat::announced_part;
@@ -127,6 +127,8 @@ pub(crate) struct Detector {
     notice: Option<(u64, u32)>,
     /// The pace of that beat.
     pace: BeatPace,
+    /// The room that the peer reported in that beat.
+    disk_room: Option<DiskRoom>,
     /// When this node first probed the peer since hearing it.
     probed_at: Option<Instant>,
     /// Control lanes open now, and since when there is none.
@@ -234,6 +236,7 @@ impl Detector {
             return false;
         }
         self.pace = beat.pace();
+        self.disk_room = beat.disk_room;
         let before = self.notice.replace((sequence, notice));
         before.is_none_or(|(_, known)| announced_part(known) != announced_part(notice))
     }
@@ -241,6 +244,11 @@ impl Detector {
     /// The peer's notice, once a heartbeat has arrived since it became reachable.
     pub(crate) fn notice(&self) -> Option<u32> {
         self.notice.map(|(_, notice)| notice)
+    }
+
+    /// The room on the peer's disk, for as long as its [notice](Self::notice) holds.
+    pub(crate) fn disk_room(&self) -> Option<DiskRoom> {
+        self.notice.and(self.disk_room)
     }
 
     /// The pace of the peer's last heartbeat, while it is reachable.

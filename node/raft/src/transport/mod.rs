@@ -201,6 +201,8 @@ pub(crate) struct Inner {
     activity: pace::Activity,
     /// The bits that every heartbeat carries. See [`Transport::set_notice`].
     notice: AtomicU32,
+    /// See [`Transport::set_disk_room`].
+    disk_room: Mutex<Option<warren_proto::peer::DiskRoom>>,
     gauge: std::sync::OnceLock<heartbeat::Gauge>,
     /// See [`Transport::notice_changes`].
     notice_changes: watch::Sender<u64>,
@@ -279,6 +281,7 @@ impl Transport {
             beat_wanted: Notify::new(),
             activity: pace::Activity::default(),
             notice: AtomicU32::new(0),
+            disk_room: Mutex::default(),
             gauge: std::sync::OnceLock::new(),
             notice_changes: watch::Sender::new(0),
             tasks: TaskTracker::new(),
