@@ -145,7 +145,9 @@ impl Shared {
         let replicas = Arc::new(Replicas::new(hosts, replication, transport, router, &placer, may_have_diverged));
         let supervisor = Arc::new(QueueSupervisor::new(hosts, replication, alarms, &quarantine, &replicas));
         let mirroring = Arc::new(Mirroring::new(hosts, replication, router, alarms, &quarantine, &placer, &replicas));
-        let relocations = Arc::new(Relocations::new(hosts, transport, router, alarms, &placer, &replicas, &mirroring));
+        let store = &quarantine.store;
+        let relocations =
+            Arc::new(Relocations::new(hosts, store, transport, router, alarms, &placer, &replicas, &mirroring));
         let topology = self.topology(&access, &accounts, &placer);
         let spools = self.spools();
         self.sessions.set_spools(Arc::clone(&spools));

@@ -25,6 +25,7 @@ use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
 use warren_raft::runtime::Host;
+use warren_raft::storage::Database;
 use warren_raft::transport::Transport;
 
 use crate::mirroring::Mirroring;
@@ -41,6 +42,8 @@ pub struct Relocations {
     metadata: Metadata,
     queue_transport: Arc<QueueTransport>,
     queues: Host<GroupMachine>,
+    /// The logs of `queues`.
+    store: Arc<dyn Database>,
     classic: Arc<ClassicHost>,
     transport: Transport,
     router: Arc<QueueRouter>,
@@ -54,8 +57,10 @@ pub struct Relocations {
 
 impl Relocations {
     /// Moves nothing until a [`RelocationDriver`] is given a relocation.
+    #[allow(clippy::too_many_arguments, reason = "each is a part of the node that a move uses")]
     pub fn new(
         hosts: &QueueHosts,
+        store: &Arc<dyn Database>,
         transport: &Transport,
         router: &Arc<QueueRouter>,
         alarms: &Arc<Alarms>,
@@ -68,6 +73,7 @@ impl Relocations {
             metadata: hosts.metadata.clone(),
             queue_transport: Arc::clone(&hosts.queue_transport),
             queues: hosts.quorum.clone(),
+            store: Arc::clone(store),
             classic: Arc::clone(&hosts.classic),
             transport: transport.clone(),
             router: Arc::clone(router),
