@@ -58,6 +58,8 @@ pub struct Plan {
     pub turns_fsync_off: bool,
     /// The configuration's `classic_queue.default_replicas`. `None`: as shipped.
     pub classic_replicas: Option<usize>,
+    /// The Raft shards of each node. `None`: as shipped.
+    pub shards: Option<usize>,
     /// The plan's lost disk or departure waits for a [conversion](crate::conversions).
     pub strikes_conversion: bool,
     pub disk_sizes: DiskSizes,
@@ -139,7 +141,7 @@ impl Plan {
     /// Draws a plan, and lets the special kinds of run change it.
     pub fn draw_with_variants(seed: u64, rng: &mut Rng) -> Self {
         let plan = Plan::draw(seed, rng).with_grey_faults(seed).with_legacy_partitions(seed);
-        plan.with_loss_in_conversion(seed).with_small_disks(seed)
+        plan.with_loss_in_conversion(seed).with_fan_out(seed).with_small_disks(seed)
     }
 
     /// Consecutive seeds take their first workload in turn, so that a few of them run every workload.
@@ -249,6 +251,7 @@ impl Plan {
             zones: "",
             turns_fsync_off: rng.u8(..4) == 0,
             classic_replicas: None,
+            shards: None,
             strikes_conversion: false,
             disk_sizes: DiskSizes::default(),
             writeback_ms: pick(rng, &[1_000, 5_000, 30_000]),

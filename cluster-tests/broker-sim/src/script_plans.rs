@@ -9,7 +9,7 @@ use crate::node::HOSTS;
 use crate::plan::Plan;
 use crate::scripts::Script;
 use crate::upgrade::Upgrade;
-use crate::{costs, idle, one_message, zones};
+use crate::{costs, idle, one_message, shared_bodies, zones};
 
 impl Script {
     pub fn plan(self, rng: &mut Rng) -> Plan {
@@ -17,6 +17,7 @@ impl Script {
         match self {
             Script::OneMessage => Plan { step_ms: one_message::STEP_MS, ..plan },
             Script::Idle => Plan { step_ms: idle::STEP_MS, ..plan },
+            Script::FanOut => Plan { shards: Some(costs::fan_out::SHARDS), ..plan },
             Script::SparseBacklog => Plan { segment_bytes: Some(costs::SEGMENT_BYTES), ..plan },
             Script::SlowRequester
             | Script::StoppedRequester
@@ -32,6 +33,9 @@ impl Script {
             Script::ZonesFail => Plan { zones: zones::LAYOUT, ..plan },
             Script::DefaultReplicasAfterUpgrade => Plan { upgrade: Some(Upgrade::Khepri), ..plan },
             Script::DeadLettersOnSmallDisks => Plan { disk_sizes: DiskSizes([64; HOSTS.len()]), ..plan },
+            Script::DecommissionFanOut => {
+                Plan { disk_sizes: DiskSizes([shared_bodies::SMALL_DISK_MIB; HOSTS.len()]), ..plan }
+            }
             _ => plan,
         }
     }
@@ -40,6 +44,7 @@ impl Script {
         match self {
             Script::ChainOfRelays | Script::FiveToThree | Script::FiveToThreeAtOnce | Script::TwoWrongClocksOfFive => 5,
             Script::LeaderWithoutMetadata => 5,
+            Script::DecommissionFanOut => 4,
             Script::ZonesFail => zones::LAYOUT.len(),
             Script::UnroutableOnOneOfTwo | Script::OneOfTwoAdmits => 2,
             Script::LoneClockGoesBack => 1,

@@ -169,6 +169,12 @@ pub enum Script {
     WillsOfCrashedNode,
     /// A node that was given up ends the connections whose wills its peers have published
     WillsOfPausedNode,
+    /// One damaged body is fetched for all 61 queues that share it, also for the one without other replicas
+    DamagedBody,
+    /// A node that catches up, and later replaces its disk, stores each body of a fan-out once
+    RebuiltFanOut,
+    /// A decommission needs no room for the bodies that the remaining nodes already have
+    DecommissionFanOut,
     /// A scrub has damage repaired while the queue hibernates
     Scrub,
     /// A deleted classic queue passes on its dead letters after a stop or crash of its node, and then leaves the store
@@ -269,7 +275,7 @@ pub enum Script {
     FiveToThreeAtOnce,
     /// A paused node's QoS 0 subscriber holds up no other, and loses nothing
     Qos0ToSilentNode,
-    /// A message for many classic queues on another node crosses the network once
+    /// A message to 60 or 1,000 queues, or its dead letter, crosses each lane once and is written once on each node
     FanOut,
     /// A message of a steady trickle takes thirteen peer frames, and two syncs on each node
     OneMessage,
@@ -356,6 +362,9 @@ impl Script {
             Script::CrowdAtStop => crate::crowd::stop(&world).await,
             Script::Crowd => crate::crowd::run(&world).await,
             Script::BusyMetadata => crate::grey::scripts::busy_metadata(&world).await,
+            Script::DamagedBody => crate::shared_bodies::damaged_body(&world).await,
+            Script::RebuiltFanOut => crate::shared_bodies::rebuilt_node(&world).await,
+            Script::DecommissionFanOut => crate::shared_bodies::decommission(&world).await,
             Script::Scrub => crate::damage::scrub(&world).await,
             Script::DeletedSourceRestarts => deleted_source_restarts(&world).await,
             Script::DeletionBehindRejections => deletion_behind_rejections(&world).await,

@@ -73,8 +73,8 @@ fn known_fault_dead_letters_fill_the_disk() {
 }
 
 #[test]
-fn known_fault_a_body_is_sent_once_for_each_replicated_queue() {
-    fails_as_expected("fan-out", "bytes crossed the network");
+fn a_fan_out_to_replicated_queues_crosses_each_lane_once() {
+    passes("run 1 --script fan-out");
 }
 
 #[test]

@@ -154,14 +154,15 @@ pub fn config(node: usize, plan: &Plan) -> NodeConfig {
         // The clients have an address of their own, and log in as `guest`.
         loopback: LoopbackPolicy { users: Vec::new(), exempt: Exempt::All },
         track_login_sources: false,
-        shards: 0,
+        shards: plan.shards.unwrap_or(0),
         max_connections: None,
         alarms: AlarmSettings {
             memory: MemoryLimit::Relative(0.6),
             // Short alarms would go unnoticed at the default.
             memory_interval: Duration::from_millis(500),
             total_memory: Some(TOTAL_MEMORY),
-            budget: None,
+            // A node runs no more shards than its budget allows.
+            budget: plan.shards.map(|shards| shards as u64 * (192 << 20)),
             memory_used,
             memory_resident: || None,
             trim_memory: |_| (),
