@@ -83,3 +83,10 @@ pub fn peak_mebibytes(pid: u32) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the process runs");
     line.trim_end_matches("kB").trim().parse::<u64>().expect("a number") >> 10
 }
+
+/// The bytes that the process has written to disks so far, in whole pages.
+pub fn written_bytes(pid: u32) -> u64 {
+    let counts = fs::read_to_string(format!("/proc/{pid}/io")).expect("the process runs");
+    let line = counts.lines().find_map(|line| line.strip_prefix("write_bytes:")).expect("the kernel counts writes");
+    line.trim().parse().expect("a number")
+}

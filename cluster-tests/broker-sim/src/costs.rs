@@ -1,25 +1,25 @@
 //! The cost table of `docs/reference/guarantees.md`. Every run with small segments checks its disks at rest. Reads and
 //! catch-ups can be told from other traffic only in a story of their own.
 
+pub mod fan_out;
+
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::sleep;
 use warren_files::stats::READS;
 use warren_metastore::records::QueueKind;
-use warren_proto::amqp091::{BasicConsume, ConfirmSelect, QueueBind};
 use warren_queue_features::Messages;
 
+use crate::clients::Queue;
 use crate::clients::receiver::{self, Receiver, Settlement};
 use crate::clients::sender::{self, Sender};
-use crate::clients::{Queue, connect, publisher, short};
 use crate::faults::{Fault, Order};
 use crate::ledger::{Ledger, Promises, Subscription};
 use crate::node::{HOSTS, ip};
-use crate::scripts::{confirmed, delivery};
 use crate::trace::{note, violation};
 use crate::world::{Attempt, TICK, World};
+pub use fan_out::fan_out;
 
 /// The size of the story's segments, caches and log tails.
 pub const SEGMENT_BYTES: usize = 32 << 10;
@@ -49,38 +49,6 @@ pub fn excess_on_disk(world: &World) -> Option<String> {
             format!("{host} keeps {entries} bytes of logs and {classic} of classic queues for {live} live bytes")
         })
     })
-}
-
-/// Messages go to many classic queues that were declared on one other node.
-pub async fn fan_out(world: &World) -> Attempt {
-    const QUEUES: u64 = 40;
-    const MESSAGES: u64 = 5;
-    let mut far = connect(FAR).await?;
-    for number in 0..QUEUES {
-        let queue = Queue::new(&format!("agent{number}"), QueueKind::Classic, 1);
-        queue.declare(&mut far).await?;
-        far.call(QueueBind { queue: short(&queue.name), exchange: short("amq.fanout"), ..Default::default() }).await?;
-    }
-    let mut near = connect(0).await?;
-    near.call(ConfirmSelect::default()).await?;
-
-    let body = |number: u64| Bytes::from(vec![number as u8; MESSAGE_BYTES as usize]);
-    let received_by_peers = || [1, FAR].map(|node| world.network.bytes_received(ip(node)));
-    let received_before = received_by_peers();
-    for number in 0..MESSAGES {
-        publisher::publish(&mut near, "amq.fanout", "", &body(number));
-        confirmed(&mut near).await?;
-    }
-    for (after, before) in received_by_peers().into_iter().zip(received_before) {
-        assert!(after - before < 2 * MESSAGES * MESSAGE_BYTES, "{} bytes crossed the network", after - before);
-    }
-
-    // The last queue's copies travelled as references.
-    far.call(BasicConsume { queue: short(&format!("agent{}", QUEUES - 1)), ..Default::default() }).await?;
-    for number in 0..MESSAGES {
-        assert!(delivery(&mut far).await?.body == body(number));
-    }
-    Ok(())
 }
 
 /// Two of every three messages of a backlog are consumed, by priority. A replica misses that, and a few publishes.

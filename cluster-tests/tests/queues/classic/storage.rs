@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use warren_cluster_tests::process::resident_megabytes;
+use warren_cluster_tests::process::{resident_megabytes, written_bytes};
 use warren_cluster_tests::{Cluster, DiskFault, Host, Setup, Stop, on_both_hosts, wait_for};
 
 use super::*;
@@ -167,28 +167,31 @@ fn a_fanout_from_another_node_is_stored_once_and_its_space_comes_back() {
     wait_for("the space to come back", LIMIT, || (disk_bytes(&cluster[0]) < 2 << 20).then_some(()));
 }
 
-/// Each group has a log of its own, and no two logs share a body yet.
 #[test]
-#[should_panic(expected = "the fanout was stored for each queue")]
 fn a_fanout_to_replicated_queues_is_stored_once_on_each_node() {
-    const COUNT: u32 = 40;
-    const SIZE: usize = 100 << 10;
-    let cluster = Cluster::start(3);
-    let client = Client::of(&cluster[0]);
-    for queue in (0..10).map(|n| format!("q{n}")) {
+    const COUNT: u32 = 20;
+    const SIZE: usize = 32 << 10;
+    // Each shard hands its own entries to the log, so many shards are the hard case. Sixteen need this budget.
+    let cluster = Setup::new().line("cpu_cores = 16").line("memory_budget = 3GiB").start(3);
+    let clients = [0, 1, 2].map(|node| Client::of(&cluster[node]));
+    for (queue, client) in (0..60).map(|n| format!("q{n}")).zip(clients.iter().cycle()) {
         client.declare(&queue, &[]);
         client.bind(&queue, "amq.fanout");
     }
-    let stored = || -> u64 {
-        let files = fs::read_dir(cluster[0].database("queues")).unwrap();
-        files.flatten().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
-    };
+    let publish = |number: u32| clients[0].publish(("amq.fanout", ""), number..number + 1, SIZE, PERSISTENT);
+    let written = || -> u64 { (0..3).map(|node| written_bytes(cluster[node].pid().unwrap())).sum() };
 
-    let before = stored();
-    client.publish(("amq.fanout", ""), 0..COUNT, SIZE, PERSISTENT);
-    let grown = stored().saturating_sub(before);
-    // A body may be in the write-ahead log and in a blob file at once.
-    assert!(grown < 3 * u64::from(COUNT) * SIZE as u64, "the fanout was stored for each queue: {grown} bytes");
+    // The first message is not counted, because it also registers the publisher with each queue.
+    publish(0);
+    let before = written();
+    (1..=COUNT).for_each(publish);
+    let bodies = (written() - before) as f64 / f64::from(COUNT) / SIZE as f64;
+    println!("{bodies:.1} bodies were written for each message");
+    assert!(bodies <= 12.0, "{bodies:.1} bodies were written for each message");
+
+    for (queue, client) in ["q1", "q2", "q3"].into_iter().zip(&clients) {
+        client.expect(queue, 0..=COUNT);
+    }
 }
 
 #[test]
