@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 
 use crate::live_commands::LiveCommands;
@@ -193,7 +194,7 @@ pub struct DiskDemand {
     pub stored: u64,
 }
 
-/// Smaller entries never go to a [blob file](LogStore::want_blobs).
+/// Smaller entries never go to a [blob file of their group](LogStore::want_blobs).
 pub const MIN_BLOB_BYTES: usize = 64 << 10;
 
 /// The place of an entry's data in a durable blob file. The bytes never change, and a hard link keeps them after the
@@ -223,6 +224,17 @@ pub trait LogStore: Send + Sync + 'static {
     /// Applies all of `writes` atomically and makes them durable before it returns. Called from one thread at a time.
     fn write(&self, writes: &[Write]) -> Result<(), StoreError>;
 
+    /// Does the part of a [`write`](Self::write) that needs no sync, or all of it. The changes become durable with the
+    /// next [`finish_write`](Self::finish_write), and at the latest before those of any later write.
+    fn begin_write(&self, writes: &[Write]) -> Result<(), StoreError> {
+        self.write(writes)
+    }
+
+    /// Returns once the writes that have been begun are durable. The next write may begin meanwhile, on another thread.
+    fn finish_write(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Preallocates space for the next [`write`](Self::write). The same thread calls it after each write has been
     /// acknowledged.
     fn make_room(&self) {}
@@ -241,6 +253,11 @@ pub trait LogStore: Send + Sync + 'static {
     /// known. Never blocks.
     fn has_room_for(&self, _bytes: usize, _waiting: usize) -> bool {
         true
+    }
+
+    /// Whether the store has an intact copy of a shared body, for any group.
+    fn has_body(&self, _key: BodyKey) -> bool {
+        false
     }
 
     /// Like [`has_room_for`](Self::has_room_for), for writes that can wait, and so must not set the disk alarm.
@@ -291,6 +308,7 @@ pub trait LogStore: Send + Sync + 'static {
     fn retain(&self, _group: GroupId, _live: LiveCommands) {}
 
     /// An estimate of the bytes that each group's entries take on disk, dead ones included; 0 where that is not known.
+    /// A body that groups share is divided among them.
     fn stored_bytes(&self, groups: &[GroupId]) -> Vec<u64> {
         vec![0; groups.len()]
     }

@@ -1,16 +1,22 @@
 //! A log store in memory, for tests and the simulation: it can lose what was not synced.
 
+mod bodies;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::GroupId;
 
 use crate::live_commands::{LiveCommands, prune};
 use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, Write};
 use crate::split_state::{SplitState, saved_bytes};
+pub use bodies::WriteCost;
+use bodies::{Bodies, StoredEntry};
 
 /// Keeps logs in memory. Writes become durable when [`write`](LogStore::write) is used, or, with
 /// [`submit`](Self::submit), only at the next [`sync`](Self::sync): a [`crash`](Self::crash) in between loses them.
@@ -41,14 +47,15 @@ pub struct Memory(Disk);
 struct Disk {
     groups: BTreeMap<GroupId, Stored>,
     deleted: Vec<GroupId>,
+    bodies: Arc<Bodies>,
 }
 
 #[derive(Clone)]
 struct Stored {
     record: GroupRecord,
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, StoredEntry>,
     state: SplitState,
-    staged: BTreeMap<u64, BTreeMap<u64, Entry>>,
+    staged: BTreeMap<u64, BTreeMap<u64, StoredEntry>>,
     /// The indexes and terms of the entries that cannot be read.
     damaged: BTreeSet<(u64, u64)>,
 }
@@ -67,6 +74,16 @@ impl MemStore {
     /// Sets whether the free space is down to the limit of the disk alarm.
     pub fn set_at_limit(&self, at_limit: bool) {
         self.at_limit.store(at_limit, Ordering::Relaxed);
+    }
+
+    /// Lets the entries that are written share their bodies whenever `is_sharing` says so.
+    pub fn share_if(&self, is_sharing: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.inner.lock().durable.bodies.share_if(is_sharing);
+    }
+
+    /// What writing `entries` would take. `counted` collects the bodies that the same write has paid for.
+    pub fn cost(&self, entries: &[Entry], counted: &mut BTreeSet<BodyKey>) -> WriteCost {
+        self.inner.lock().durable.bodies.cost(entries, counted)
     }
 
     /// How many entries are staged for each snapshot.
@@ -128,26 +145,33 @@ impl MemStore {
     /// Makes an entry unreadable until it is replaced.
     pub fn damage(&self, group: GroupId, index: u64) {
         if let Ok(stored) = self.inner.lock().durable.stored(group) {
-            stored.damaged.extend(stored.entries.get(&index).map(|entry| (index, entry.term)));
+            stored.damaged.extend(stored.entries.get(&index).map(|held| (index, held.entry.term)));
         }
+    }
+
+    /// Damages the shared bodies that `select` chooses, and returns how many are damaged then. The entries that refer
+    /// to such a body are unreadable until any entry with that body is written or replaced.
+    pub fn damage_bodies(&self, select: impl Fn(BodyKey) -> bool) -> usize {
+        self.inner.lock().durable.bodies.damage(select)
     }
 
     /// The indexes and terms of a group's entries that cannot be read.
     pub fn damaged(&self, group: GroupId) -> Vec<(u64, u64)> {
         let inner = self.inner.lock();
         let Some(stored) = inner.durable.groups.get(&group) else { return Vec::new() };
-        let is_held = |(index, term): &(u64, u64)| stored.entries.get(index).is_some_and(|entry| entry.term == *term);
-        stored.damaged.iter().copied().filter(is_held).collect()
+        let damaged = stored.entries.values().filter(|held| stored.is_damaged(held));
+        damaged.map(|held| (held.entry.index, held.entry.term)).collect()
     }
 
     /// Puts a copy in the place of the entry with its index and term. Returns whether there is one.
     pub fn replace(&self, group: GroupId, copy: &Entry) -> bool {
         let mut inner = self.inner.lock();
-        let Ok(stored) = inner.durable.stored(group) else { return false };
-        let Some(entry) = stored.entries.get_mut(&copy.index).filter(|entry| entry.term == copy.term) else {
+        let Disk { groups, bodies, .. } = &mut inner.durable;
+        let Some(stored) = groups.get_mut(&group) else { return false };
+        let Some(held) = stored.entries.get_mut(&copy.index).filter(|held| held.entry.term == copy.term) else {
             return false;
         };
-        *entry = copy.clone();
+        *held = bodies.store(copy);
         stored.damaged.remove(&(copy.index, copy.term));
         true
     }
@@ -170,15 +194,49 @@ impl MemStore {
     /// All durable entries of a group, above its floor and live below, for checks.
     pub fn durable_entries(&self, group: GroupId) -> Vec<Entry> {
         let inner = self.inner.lock();
-        inner.durable.groups.get(&group).map(|s| s.entries.values().cloned().collect()).unwrap_or_default()
+        let all = inner.durable.groups.get(&group).into_iter().flat_map(|stored| stored.entries.values());
+        all.map(|held| held.entry.clone()).collect()
     }
 
-    /// The bytes of a group's durable and staged entries, and of its snapshot.
+    /// The bytes of a group's durable entries, without their shared bodies.
+    pub fn entry_bytes(&self, group: GroupId) -> u64 {
+        let inner = self.inner.lock();
+        inner.durable.groups.get(&group).map_or(0, |stored| stored.entries.values().map(StoredEntry::own_bytes).sum())
+    }
+
+    /// The bytes of the shared bodies of all groups.
+    pub fn body_bytes(&self) -> u64 {
+        self.inner.lock().durable.bodies.bytes()
+    }
+
+    /// The shared bodies of all groups.
+    pub fn body_keys(&self) -> Vec<BodyKey> {
+        self.inner.lock().durable.bodies.keys()
+    }
+
+    /// The sizes of the shared bodies that each group's durable entries refer to.
+    pub fn referenced_bytes(&self) -> BTreeMap<GroupId, u64> {
+        let sum = |stored: &Stored| stored.entries.values().map(StoredEntry::referenced_bytes).sum();
+        self.inner.lock().durable.groups.iter().map(|(group, stored)| (*group, sum(stored))).collect()
+    }
+
+    /// The other groups that refer to a damaged body of `group`, each with the index of one such entry.
+    pub fn sharers_of_damage(&self, group: GroupId) -> BTreeMap<GroupId, u64> {
+        let groups = &self.inner.lock().durable.groups;
+        let own = groups.get(&group).into_iter().flat_map(|stored| stored.entries.values());
+        let damaged: BTreeSet<BodyKey> = own.flat_map(StoredEntry::damaged_bodies).collect();
+
+        let shares = |held: &&StoredEntry| held.damaged_bodies().any(|key| damaged.contains(&key));
+        let others = groups.iter().filter(|(other, _)| **other != group);
+        others.filter_map(|(other, stored)| Some((*other, stored.entries.values().find(shares)?.entry.index))).collect()
+    }
+
+    /// The bytes of a group's durable and staged entries without their shared bodies, and of its snapshot.
     pub fn stored_bytes(&self, group: GroupId) -> u64 {
         let inner = self.inner.lock();
         let Some(Stored { entries, staged, state, .. }) = inner.durable.groups.get(&group) else { return 0 };
         let entries = entries.values().chain(staged.values().flat_map(BTreeMap::values));
-        (entries.map(|entry| entry.data.len()).sum::<usize>() + state.rest().len()) as u64 + state.block_bytes()
+        entries.map(StoredEntry::own_bytes).sum::<u64>() + state.rest().len() as u64 + state.block_bytes()
     }
 
     /// The state of a group's durable snapshot, for checks.
@@ -228,6 +286,7 @@ impl Disk {
                 self.groups.insert(record.group, stored);
             }
             Write::Append(group, entries) => {
+                let appended: Vec<_> = entries.iter().map(|entry| (entry.index, self.bodies.store(entry))).collect();
                 let stored = self.stored(*group)?;
                 let Some(first) = entries.first() else { return Ok(()) };
                 let floor = stored.floor();
@@ -235,7 +294,7 @@ impl Disk {
                     return Err(StoreError::Write(format!("append at {} leaves a gap", first.index)));
                 }
                 stored.entries.split_off(&first.index);
-                stored.entries.extend(entries.iter().map(|e| (e.index, e.clone())));
+                stored.entries.extend(appended);
                 stored.record.last_index = entries.last().map_or(0, |e| e.index);
             }
             Write::HardState(group, hard) => self.stored(*group)?.record.hard_state = *hard,
@@ -283,11 +342,15 @@ impl Stored {
         Ok(())
     }
 
-    fn read(&self, entry: &Entry) -> Result<Entry, StoreError> {
-        if self.damaged.contains(&(entry.index, entry.term)) {
-            return Err(StoreError::Corrupt(format!("entry {} is damaged", entry.index)));
+    fn is_damaged(&self, held: &StoredEntry) -> bool {
+        self.damaged.contains(&(held.entry.index, held.entry.term)) || held.damaged_bodies().next().is_some()
+    }
+
+    fn read(&self, held: &StoredEntry) -> Result<Entry, StoreError> {
+        if self.is_damaged(held) {
+            return Err(StoreError::Corrupt(format!("entry {} is damaged", held.entry.index)));
         }
-        Ok(entry.clone())
+        Ok(held.entry.clone())
     }
 
     fn keep_live(&mut self, meta: &SnapshotMeta) {
@@ -298,6 +361,10 @@ impl Stored {
 impl LogStore for MemStore {
     fn groups(&self) -> Result<Vec<GroupRecord>, StoreError> {
         Ok(self.inner.lock().durable.groups.values().map(|s| s.record.clone()).collect())
+    }
+
+    fn has_body(&self, key: BodyKey) -> bool {
+        self.inner.lock().durable.bodies.is_intact(key)
     }
 
     fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
@@ -325,12 +392,12 @@ impl LogStore for MemStore {
         let from = from.max(stored.floor() + 1);
         let mut out = Vec::new();
         let mut bytes = 0;
-        for entry in stored.entries.range(from..to.max(from)).map(|(_, e)| e) {
-            bytes += entry.data.len() as u64;
+        for (_, held) in stored.entries.range(from..to.max(from)) {
+            bytes += held.entry.data.len() as u64;
             if bytes > max_bytes && !out.is_empty() {
                 break;
             }
-            out.push(stored.read(entry)?);
+            out.push(stored.read(held)?);
         }
         Ok(out)
     }
@@ -341,7 +408,7 @@ impl LogStore for MemStore {
         match &stored.record.snapshot {
             Some(snapshot) if snapshot.index == index => Ok(Some(snapshot.term)),
             Some(snapshot) if index < snapshot.index => Ok(None),
-            _ => Ok(stored.entries.get(&index).map(|e| e.term)),
+            _ => Ok(stored.entries.get(&index).map(|held| held.entry.term)),
         }
     }
 
@@ -356,9 +423,9 @@ impl LogStore for MemStore {
         let mut inner = self.inner.lock();
         let Some(stored) = inner.durable.groups.get_mut(&group).filter(|_| !live.is_empty()) else { return };
         let floor = stored.floor();
-        for (index, entry) in stored.entries.range_mut(..=floor) {
-            if let Some(pruned) = prune(&entry.data, &live.positions(*index)) {
-                entry.data = pruned;
+        for (index, held) in stored.entries.range_mut(..=floor) {
+            if let Some(pruned) = prune(&held.entry.data, &live.positions(*index)) {
+                held.prune_to(pruned);
             }
         }
     }
@@ -376,9 +443,10 @@ impl LogStore for MemStore {
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {
         let mut inner = self.inner.lock();
-        let Ok(stored) = inner.durable.stored(group) else { return Ok(()) };
+        let Disk { groups, bodies, .. } = &mut inner.durable;
+        let Some(stored) = groups.get_mut(&group) else { return Ok(()) };
         let staged = stored.staged.entry(snapshot_index).or_default();
-        staged.extend(entries.iter().map(|e| (e.index, e.clone())));
+        staged.extend(entries.iter().map(|entry| (entry.index, bodies.store(entry))));
         Ok(())
     }
 }

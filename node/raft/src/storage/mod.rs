@@ -10,10 +10,12 @@
 //!
 //! - `index`: where each entry of a group is, in memory.
 //! - `batch`: one write of the driver as one RocksDB batch.
+//! - `commit`: making batches durable, while the next one is filled.
 //! - `split`: an entry as many values.
 //! - `pages`: the form of a batch from which one command can be read.
 //! - `blobs`: large entries of one stream in a plain file, which the stream links to.
 //! - `shared`: large entries of all other groups in plain files.
+//! - `bodies`: the bodies that the entries of several groups have in common.
 //! - `state_blocks`: the parts of a state that successive snapshots share.
 //! - `recovery`: from the disk to the index.
 //! - `upkeep`: closing segments and dropping dead ones.
@@ -25,6 +27,8 @@
 
 mod batch;
 mod blobs;
+mod bodies;
+mod commit;
 mod config;
 mod copy_forward;
 mod damage;
@@ -67,10 +71,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{ColumnFamily, DB, FlushOptions, WriteBatch, WriteOptions, properties};
+use rocksdb::{ColumnFamily, DB, FlushOptions, properties};
 use rustc_hash::{FxHashMap, FxHashSet};
 use warren_env::time::Instant;
-use warren_files::stats::{READS, SYNCS, WRITES};
+use warren_files::stats::READS;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::GroupId;
 
 use crate::live_commands::LiveCommands;
@@ -80,6 +85,7 @@ use crate::log_store::{
 };
 use crate::ranges;
 use blobs::Blobs;
+use bodies::BodyTable;
 pub use config::StoreConfig;
 pub use damage::{Damage, Verified};
 pub use database::{Database, open};
@@ -92,7 +98,7 @@ use sync_latency::SyncLatency;
 pub use wal_loss::lacks_wal;
 use wal_room::WalRoom;
 
-/// A segment's counters, by which upkeep decides when to copy or drop it.
+/// A segment's counters, by which upkeep decides when to copy or drop it. A shared body counts as an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Segment {
     /// Entries and bytes appended to it.
@@ -106,7 +112,7 @@ struct Segment {
     measured: (u64, u64),
 }
 
-/// The state behind the write lock. The lock is held from a batch's first change until its indexes are published.
+/// The state behind the writer's lock, which is held while a batch is filled.
 struct Writer {
     /// Number of the segment that takes entries.
     open: u32,
@@ -118,6 +124,10 @@ struct Writer {
     open_bytes: FxHashMap<GroupId, u64>,
     /// The number of pages of each alive entry in the open segment that has any: they are deleted with it.
     open_pages: FxHashMap<keys::EntryKey, u32>,
+    /// The shared bodies that were written to the open segment. Some may have died.
+    open_bodies: Vec<BodyKey>,
+    /// The indexes of the batch that may still be unsynced, on which the next batch builds.
+    unpublished: commit::Changed,
     /// Not part of the indexes, which each write copies: a scattered backlog has a run for nearly every entry.
     staging: FxHashMap<GroupId, index::Staging>,
     /// Bytes written since the last flush, to all column families and blob files.
@@ -136,6 +146,11 @@ struct Writer {
 }
 
 impl Writer {
+    /// A group's index after all batches that have been filled.
+    fn index(&self, store: &RocksStore, group: GroupId) -> Option<Arc<Index>> {
+        self.unpublished.get(&group).map_or_else(|| store.index(group), Clone::clone)
+    }
+
     /// The size at which the open segment closes. It is longer while consumers keep pace but lag: their backlog would
     /// be written a second time just before it dies.
     fn segment_limit(&self, config: &StoreConfig, space: &Space) -> usize {
@@ -151,17 +166,23 @@ pub struct RocksStore {
     path: PathBuf,
     config: StoreConfig,
     writer: Mutex<Writer>,
+    unsynced: Mutex<commit::Unsynced>,
     groups: RwLock<FxHashMap<GroupId, Arc<Index>>>,
     /// Held while [`LogStore::maintain`] runs.
     upkeep: Mutex<()>,
     on_corruption: OnceLock<OnCorruption>,
     disk_limit: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
+    allows_new_formats: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     liveness: sparse::Liveness,
     lost_writes: bool,
+    /// The alive entries whose blob file, or that of a body, was missing or too short at the start.
+    incomplete: BTreeMap<GroupId, Vec<u64>>,
     /// The segments with entries when the stats could last count them.
     counted_segments: AtomicU64,
     blobs: Blobs,
     shared: SharedBlobs,
+    /// Never held during I/O. Every change but a mark of damage needs the writer's lock too.
+    bodies: Mutex<BodyTable>,
     space: Space,
     sync_latency: SyncLatency,
     db: DB,
@@ -205,9 +226,10 @@ impl RocksStore {
         });
 
         let opened = opened.and_then(|db| recovery::recover(&db).map(|recovered| (db, recovered)));
-        let (db, recovered) = opened.map_err(|error| with_repair(path, &config, error))?;
-        let shared = SharedBlobs::open(path, &config, recovered.blobs)
+        let (db, mut recovered) = opened.map_err(|error| with_repair(path, &config, error))?;
+        let (shared, lengths) = SharedBlobs::open(path, &config, recovered.catalog())
             .map_err(|error| StoreError::Read(format!("{}: {error}", path.display())))?;
+        let incomplete = recovered.find_incomplete(&lengths);
 
         let now = Instant::now();
         let store = RocksStore {
@@ -219,6 +241,8 @@ impl RocksStore {
                 open_groups: FxHashSet::default(),
                 open_bytes: FxHashMap::default(),
                 open_pages: FxHashMap::default(),
+                open_bodies: Vec::new(),
+                unpublished: FxHashMap::default(),
                 staging: FxHashMap::default(),
                 unflushed: 0,
                 died: 0,
@@ -228,15 +252,19 @@ impl RocksStore {
                 errors_checked: now,
                 room: WalRoom::default(),
             }),
+            unsynced: Mutex::default(),
             groups: RwLock::new(recovered.groups),
             upkeep: Mutex::new(()),
             on_corruption: OnceLock::new(),
             disk_limit: OnceLock::new(),
+            allows_new_formats: OnceLock::new(),
             liveness: sparse::Liveness::default(),
             lost_writes,
+            incomplete,
             counted_segments: AtomicU64::new(0),
             blobs: Blobs::open(path)?,
             shared,
+            bodies: Mutex::new(recovered.bodies),
             space: Space::unknown(),
             sync_latency: SyncLatency::default(),
             db,
@@ -334,46 +362,21 @@ impl RocksStore {
         })
     }
 
-    /// Writes and syncs a batch. After a failure the store takes nothing more.
-    ///
-    /// Every batch is synced, even one that nobody waits for. A power cut can then tear only the last record, which
-    /// lets recovery tell it from corruption.
-    fn commit(&self, writer: &mut Writer, batch: WriteBatch) -> Result<(), StoreError> {
-        crate::failpoint!("wal.append", Err(fail(writer, "failpoint wal.append".to_owned())));
-
-        let mut options = WriteOptions::default();
-        options.set_sync(self.config.sync);
-        let bytes = batch.size_in_bytes();
-        writer.unflushed += bytes;
-
-        // RocksDB writes and syncs in one call, so its time counts for both.
-        let write = || WRITES.transfer(bytes, || self.db.write_opt(batch, &options));
-        let began = Instant::now();
-        let written = if self.config.sync { SYNCS.time(write) } else { write() };
-        written.map_err(|e| fail(writer, e.to_string()))?;
-
-        self.sync_latency.record(bytes, began.elapsed());
-        writer.room.wrote(bytes);
-        self.space.wrote(bytes);
-        crate::failpoint!("wal.fsync", Err(fail(writer, "failpoint wal.fsync".to_owned())));
-        Ok(())
+    /// Whether bodies may be shared and blob files reused. The previous release can read neither.
+    fn has_new_formats(&self) -> bool {
+        self.config.holds_messages && self.allows_new_formats.get().is_some_and(|is_allowed| is_allowed())
     }
 
-    /// Makes a batch's records in shared blob files durable. After a failure the store takes nothing more.
-    fn write_shared(&self, writer: &mut Writer, appends: Vec<shared::Append>) -> Result<(), StoreError> {
-        let bytes: u64 = appends.iter().map(shared::Append::bytes).sum();
-        self.shared
-            .write(appends)
-            .map_err(|error| fail(writer, format!("{}: blob file: {error}", self.path.display())))?;
-
-        // Counting these bytes towards the segment's size also bounds the blob files, which end with their segment.
-        writer.unflushed += bytes as usize;
-        self.space.take(bytes);
-        Ok(())
+    /// The bytes that dead blob files may take as spares: two segments, and none on a disk that is nearly full.
+    fn spare_budget(&self) -> u64 {
+        let budget = self.config.segment_bytes.min(self.space.max_segment()).saturating_mul(2);
+        if self.has_new_formats() && self.has_room_above_limit(budget, 0) { budget as u64 } else { 0 }
     }
 
-    /// Seals the memtables of all column families and starts their flush.
+    /// Seals the memtables of all column families and starts their flush. They then have all batches that were filled,
+    /// so a flush at a segment's end gives a table file of exactly that segment.
     fn flush(&self, writer: &mut Writer, wait: bool) -> Result<(), StoreError> {
+        self.settle(writer)?;
         let mut options = FlushOptions::default();
         options.set_wait(wait);
         let families = [self.family(keys::LOG)?, self.family(keys::META)?, self.family(keys::SNAP)?];
@@ -427,8 +430,20 @@ impl LogStore for RocksStore {
         self.write_all(writes)
     }
 
+    fn begin_write(&self, writes: &[Write]) -> Result<(), StoreError> {
+        self.begin_all(writes)
+    }
+
+    fn finish_write(&self) -> Result<(), StoreError> {
+        self.sync_filled().map_err(StoreError::Write)
+    }
+
     fn disk_demand(&self) -> DiskDemand {
         self.read_demand()
+    }
+
+    fn has_body(&self, key: BodyKey) -> bool {
+        self.bodies.lock().is_intact(key)
     }
 
     fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {

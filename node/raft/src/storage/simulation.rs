@@ -1,7 +1,7 @@
 //! What takes RocksDB's place on a simulated host: logs in memory, whose entries can be damaged on purpose.
 //!
-//! The logs take space on the host's disk, and judge their room by the real store's rules. Unlike that store, they write
-//! an entry only once, and free its space with the snapshot that drops it.
+//! The logs take space on the host's disk, keep a shared body once, and judge their room by the real store's rules.
+//! Unlike that store, they write an entry only once, and free its space with the snapshot that drops it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,14 +12,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_files as fs;
 use warren_files::simulation::Disk;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::{GroupId, MemberUid};
 
 use super::quarantine::EXTENSION;
 use super::space::Space;
 use super::{Damage, Database, OnCorruption, Quarantined, Verified};
-use crate::driver::mem_store::MemStore;
+use crate::driver::mem_store::{MemStore, WriteCost};
 use crate::live_commands::LiveCommands;
-use crate::log_store::{Entry, GroupRecord, LogStore, SnapshotMeta, StoreError, Write};
+use crate::log_store::{Entry, GroupRecord, LogStore, LogStoreStats, SnapshotMeta, StoreError, Write};
 use crate::split_state::SplitState;
 
 /// The file by which a node tells that a database is there.
@@ -32,13 +33,15 @@ pub struct Databases(Mutex<BTreeMap<PathBuf, Simulated>>);
 /// What a database holds and has done, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Usage {
-    /// The entries that it holds.
+    /// The entries that it holds. A shared body counts once.
     pub entries: u64,
+    /// The part of `entries` that is shared bodies.
+    pub bodies: u64,
     /// The states of the snapshots that it holds.
     pub states: u64,
     /// Not bytes: the number of blocks in those states.
     pub state_blocks: u64,
-    /// All entries and states that were written.
+    /// All entries and states that were written. A shared body counts only if no intact copy was there.
     pub written: u64,
     /// All entries that were read.
     pub read: u64,
@@ -48,8 +51,16 @@ pub struct Usage {
 struct Traffic {
     written: u64,
     read: u64,
-    /// The bytes that each group takes on the disk.
+    /// The bytes that each group takes on the disk, beside the shared bodies.
     stored: BTreeMap<GroupId, u64>,
+    /// The bytes that the shared bodies take.
+    bodies: u64,
+}
+
+impl Traffic {
+    fn disk_bytes(&self) -> u64 {
+        self.stored.values().sum::<u64>() + self.bodies
+    }
 }
 
 fn size<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> u64 {
@@ -65,14 +76,20 @@ impl Databases {
         log.damaged(group).len()
     }
 
+    /// Damages the shared bodies that `select` chooses, and returns how many are damaged then.
+    pub fn damage_bodies(&self, path: &Path, select: impl Fn(BodyKey) -> bool) -> usize {
+        self.0.lock().get(path).map_or(0, |database| database.log.damage_bodies(select))
+    }
+
     /// All zero if there is no database at `path`.
     pub fn usage(&self, path: &Path) -> Usage {
         let Some(Simulated { log, traffic, .. }) = self.0.lock().get(path).cloned() else { return Usage::default() };
         let Traffic { written, read, .. } = *traffic.lock();
 
-        let mut usage = Usage { written, read, ..Usage::default() };
+        let bodies = log.body_bytes();
+        let mut usage = Usage { entries: bodies, bodies, written, read, ..Usage::default() };
         for record in log.groups().unwrap_or_default() {
-            usage.entries += size(&log.durable_entries(record.group));
+            usage.entries += log.entry_bytes(record.group);
             usage.state_blocks += log.durable_state(record.group).blocks().len() as u64;
             usage.states += log.snapshot(record.group).ok().flatten().map_or(0, |(_, state)| state.len() as u64);
         }
@@ -91,6 +108,8 @@ impl Databases {
         let database = all.entry(path.to_owned()).or_insert_with(create);
         // Recovery discards the entries of snapshots that were half received.
         database.log.crash(0);
+        // Each process has to allow new formats anew.
+        database.log.share_if(Box::new(|| false));
         database.recount(database.log.groups()?.into_iter().map(|record| record.group));
         Ok(Simulated { on_corruption: Arc::default(), disk_limit: Arc::default(), ..database.clone() })
     }
@@ -131,23 +150,30 @@ impl Simulated {
     }
 
     /// Takes the space for a write to a group, before the write has freed any.
-    fn count_write(&self, group: GroupId, bytes: u64) -> Result<(), StoreError> {
+    fn count_write(&self, group: GroupId, cost: WriteCost) -> Result<(), StoreError> {
+        let bytes = cost.own + cost.bodies;
         if !self.disk.has_space(|free| bytes <= free) {
             return Err(StoreError::Write("no space left on device".into()));
         }
         let mut traffic = self.traffic.lock();
         traffic.written += bytes;
-        *traffic.stored.entry(group).or_default() += bytes;
-        self.disk.charge(&self.path, traffic.stored.values().sum());
+        traffic.bodies += cost.bodies;
+        *traffic.stored.entry(group).or_default() += cost.own;
+        self.disk.charge(&self.path, traffic.disk_bytes());
         Ok(())
     }
 
-    /// Frees the space of what these groups have dropped.
+    fn count_state(&self, group: GroupId, bytes: u64) -> Result<(), StoreError> {
+        self.count_write(group, WriteCost { own: bytes, bodies: 0 })
+    }
+
+    /// Frees the space of what these groups have dropped, and of the bodies that have lost their last reference.
     fn recount(&self, groups: impl IntoIterator<Item = GroupId>) {
-        let stored = &mut self.traffic.lock().stored;
-        stored.extend(groups.into_iter().map(|group| (group, self.log.stored_bytes(group))));
-        stored.retain(|_, bytes| *bytes > 0);
-        self.disk.charge(&self.path, stored.values().sum());
+        let mut traffic = self.traffic.lock();
+        traffic.stored.extend(groups.into_iter().map(|group| (group, self.log.stored_bytes(group))));
+        traffic.stored.retain(|_, bytes| *bytes > 0);
+        traffic.bodies = self.log.body_bytes();
+        self.disk.charge(&self.path, traffic.disk_bytes());
     }
 }
 
@@ -158,6 +184,10 @@ impl Database for Simulated {
 
     fn has_lost_writes(&self) -> bool {
         false
+    }
+
+    fn allow_new_formats(&self, is_allowed: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.log.share_if(is_allowed);
     }
 
     fn follow_disk_limit(&self, limit: DiskLimit) {
@@ -192,8 +222,22 @@ impl Database for Simulated {
         if self.member(group) != Some(member) {
             return Ok(0);
         }
-        self.count_write(group, size(entries))?;
-        Ok(entries.iter().filter(|entry| self.log.replace(group, entry)).count() as u64)
+        self.count_write(group, self.log.cost(entries, &mut BTreeSet::new()))?;
+        let replaced = entries.iter().filter(|entry| self.log.replace(group, entry)).count();
+        self.recount([group]);
+        Ok(replaced as u64)
+    }
+
+    fn sharers_of_damage(&self, group: GroupId) -> BTreeMap<GroupId, u64> {
+        self.log.sharers_of_damage(group)
+    }
+
+    fn for_each_body(&self, visit: &mut dyn FnMut(BodyKey)) {
+        self.log.body_keys().into_iter().for_each(visit);
+    }
+
+    fn referenced_bytes(&self) -> BTreeMap<GroupId, u64> {
+        self.log.referenced_bytes()
     }
 
     fn member(&self, group: GroupId) -> Option<MemberUid> {
@@ -215,13 +259,14 @@ impl LogStore for Simulated {
     }
 
     fn write(&self, writes: &[Write]) -> Result<(), StoreError> {
+        let mut counted = BTreeSet::new();
         for write in writes {
             match write {
-                Write::Append(group, entries) => self.count_write(*group, size(entries.iter()))?,
+                Write::Append(group, entries) => self.count_write(*group, self.log.cost(entries, &mut counted))?,
                 Write::Snapshot(group, _, state) | Write::Install(group, _, state, _) => {
-                    self.count_write(*group, state.len() as u64)?;
+                    self.count_state(*group, state.len() as u64)?;
                 }
-                Write::SplitSnapshot(group, _, state) => self.count_write(*group, self.new_bytes(*group, state))?,
+                Write::SplitSnapshot(group, _, state) => self.count_state(*group, self.new_bytes(*group, state))?,
                 Write::Create(_) | Write::HardState(..) | Write::Membership(..) | Write::Delete(_) => {}
             }
         }
@@ -233,6 +278,10 @@ impl LogStore for Simulated {
             Write::Create(_) | Write::Append(..) | Write::HardState(..) | Write::Membership(..) => None,
         }));
         Ok(())
+    }
+
+    fn has_body(&self, key: BodyKey) -> bool {
+        self.log.has_body(key)
     }
 
     fn has_room_for(&self, bytes: usize, waiting: usize) -> bool {
@@ -267,12 +316,16 @@ impl LogStore for Simulated {
         self.log.snapshot(group)
     }
 
+    fn stats(&self) -> LogStoreStats {
+        LogStoreStats { disk_bytes: self.traffic.lock().disk_bytes(), ..LogStoreStats::default() }
+    }
+
     fn reused_state_bytes(&self, group: GroupId) -> u64 {
         self.log.reused_state_bytes(group)
     }
 
     fn stage(&self, group: GroupId, snapshot_index: u64, entries: &[Entry]) -> Result<(), StoreError> {
-        self.count_write(group, size(entries))?;
+        self.count_write(group, self.log.cost(entries, &mut BTreeSet::new()))?;
         self.log.stage(group, snapshot_index, entries)
     }
 }

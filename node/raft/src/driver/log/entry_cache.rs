@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
-use warren_proto::batch::Batch;
+use warren_proto::batch::{Batch, BodyKey};
 use warren_proto::ids::{GroupId, Reference};
 
 use crate::log_store::{BlobLocation, CommandsRead, Entry, EntryKind, LogStore};
@@ -215,6 +215,10 @@ impl EntryReader for EntryCache {
         let entries = &part.groups.get(&group)?.entries;
         let at = entries.partition_point(|(i, ..)| *i < index);
         entries.get(at).filter(|(i, ..)| *i == index).map(|(_, batch, _)| batch.clone())
+    }
+
+    fn has_body(&self, key: BodyKey) -> bool {
+        self.store.has_body(key)
     }
 
     fn want_blobs(&self, group: GroupId, wanted: bool) {
