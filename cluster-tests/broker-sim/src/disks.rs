@@ -57,9 +57,6 @@ impl DiskSizes {
 pub struct DiskSize(pub u64);
 
 impl DiskSize {
-    /// Room for all that a run publishes.
-    pub const AMPLE: DiskSize = DiskSize(640 * MIB);
-
     /// The free bytes below which its node sets the alarm.
     pub fn alarm_limit(self) -> u64 {
         DiskLimit::OfVolume.bytes(|| 0, self.0)

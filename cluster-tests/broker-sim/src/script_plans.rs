@@ -9,6 +9,7 @@ use crate::node::HOSTS;
 use crate::plan::Plan;
 use crate::scripts::Script;
 use crate::upgrade::Upgrade;
+use crate::workloads::hoard;
 use crate::{costs, idle, one_message, shared_bodies, zones};
 
 impl Script {
@@ -33,6 +34,11 @@ impl Script {
             Script::ZonesFail => Plan { zones: zones::LAYOUT, ..plan },
             Script::DefaultReplicasAfterUpgrade => Plan { upgrade: Some(Upgrade::Khepri), ..plan },
             Script::DeadLettersOnSmallDisks => Plan { disk_sizes: DiskSizes([64; HOSTS.len()]), ..plan },
+            Script::SmallFollower => {
+                let mut disk_sizes = DiskSizes::default();
+                disk_sizes.0[hoard::scripts::SMALL_NODE] = hoard::scripts::SMALL_DISK_MIB;
+                Plan { disk_sizes, ..plan }
+            }
             Script::DecommissionFanOut => {
                 Plan { disk_sizes: DiskSizes([shared_bodies::SMALL_DISK_MIB; HOSTS.len()]), ..plan }
             }
@@ -63,6 +69,7 @@ impl Script {
             | Script::FullChannelReattaches
             | Script::ConsumedInStall
             | Script::DropEndsChannel
+            | Script::SmallFollower
             | Script::FiveToThree
             | Script::FiveToThreeAtOnce => true,
             // Requests must wait for an absent node, where a replicated queue would elect another leader.

@@ -117,6 +117,8 @@ pub enum Script {
     ReplicaLostInConversion,
     /// Dead letters for three queues wait in their source while the disks have no room for them
     DeadLettersOnSmallDisks,
+    /// A follower's small disk refuses or holds back messages, settlements pass them, and delayed messages drain
+    SmallFollower,
     /// A replica that is added after a change of arguments reaches the same state as its peers
     ReplicaAfterChange,
     /// A leader that lacks the metadata does not bring back a removed argument
@@ -343,7 +345,8 @@ impl Script {
             Script::LateRemovalOfMirror => late_removal_of_mirror(&world).await,
             Script::DefaultReplicasAfterUpgrade => crate::default_replicas::after_upgrade(&world).await,
             Script::ReplicaLostInConversion => crate::default_replicas::replica_lost(&world).await,
-            Script::DeadLettersOnSmallDisks => crate::workloads::hoard::dead_letters(&world).await,
+            Script::DeadLettersOnSmallDisks => crate::workloads::hoard::scripts::dead_letters(&world).await,
+            Script::SmallFollower => crate::workloads::hoard::scripts::small_follower(&world).await,
             Script::DiskFullBriefly => disk_full_briefly(&world).await,
             Script::DamageEverywhere => crate::damage::everywhere(&world).await,
             Script::DamageAtLeader => crate::damage::at_leader(&world).await,

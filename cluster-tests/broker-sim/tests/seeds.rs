@@ -68,8 +68,13 @@ fn a_qos_2_message_that_a_power_cut_took_from_its_queue_arrives_when_it_is_resen
 }
 
 #[test]
-fn known_fault_dead_letters_fill_the_disk() {
-    fails_as_expected("dead-letters-on-small-disks", "exited with status 74");
+fn dead_letters_wait_for_room_and_arrive_as_consumers_make_it() {
+    passes("run 1 --script dead-letters-on-small-disks");
+}
+
+#[test]
+fn a_small_follower_holds_messages_back_and_its_disk_drains() {
+    passes("run 1 --script small-follower");
 }
 
 #[test]

@@ -195,8 +195,6 @@ macro_rules! burst_accounts {
             watermark: usize,
             /// What [`Part::Publishes`] uses.
             pub publishes: Meter,
-            /// The publishes that this node's sessions are sending to queues with a replica here. It has no limit of its own.
-            pub local_publishes: Meter,
             /// What [`Part::Deliveries`] uses.
             pub deliveries: Meter,
             /// Set while the process as a whole nears the end of its memory.
@@ -214,7 +212,6 @@ macro_rules! burst_accounts {
                     total,
                     watermark: total.saturating_mul(2),
                     publishes: meter(Part::Publishes),
-                    local_publishes: Meter::new(usize::MAX),
                     deliveries: meter(Part::Deliveries),
                     exhaustion: Exhaustion::default(),
                     $($name: BurstAccount::with_limit(total),)*

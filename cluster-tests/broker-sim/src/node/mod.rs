@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use warren_broker::Broker;
 use warren_files::simulation::Disk;
 use warren_net::tcp::simulation::Network;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::storage::simulation::{Databases, Usage};
 
@@ -281,11 +282,6 @@ impl Node {
         self.running.is_some() && self.disk_size.is_filled(|| self.disk.free_space())
     }
 
-    pub fn enlarge_disk(&mut self) {
-        self.disk_size = DiskSize::AMPLE;
-        self.disk.set_limit(Some(self.disk_size.0));
-    }
-
     pub fn set_disk_latency(&self, ms: u64) {
         self.disk.set_latency(Duration::from_millis(ms));
     }
@@ -302,6 +298,11 @@ impl Node {
     /// Damages the entries of a queue's log that `select` chooses by index. Returns how many are damaged then.
     pub fn damage_log(&self, group: GroupId, select: impl Fn(u64) -> bool) -> usize {
         self.databases.damage(&Path::new(DATA).join("queues"), group, select)
+    }
+
+    /// Damages the shared bodies of the queues' logs that `select` chooses. Returns how many are damaged then.
+    pub fn damage_bodies(&self, select: impl Fn(BodyKey) -> bool) -> usize {
+        self.databases.damage_bodies(&Path::new(DATA).join("queues"), select)
     }
 
     /// The logs of the replicated queues.

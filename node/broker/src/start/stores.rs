@@ -6,8 +6,8 @@ use std::time::Duration;
 use warren_classic_store as classic_store;
 use warren_cluster::abandon::{EXIT_LOG_WRITE_FAILED, EXIT_NEEDS_OPERATOR, abandon};
 use warren_cluster::alarms::disk;
-use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::feature_flags::catalogue::{WARREN_0_2, WARREN_0_3};
+use warren_cluster::feature_flags::{FeatureFlags, Release};
 use warren_cluster::membership::identity_file::{IdentityError, NodeIdentity, database_paths};
 use warren_cluster::metadata::Metadata;
 use warren_memory::budget::{Budget, Part};
@@ -116,7 +116,7 @@ pub(super) async fn open_classic(
     })
 }
 
-/// What all stores ask of the disk, together with the publishes that are on their way to them.
+/// What all stores ask of the disk.
 pub(super) fn disk_demand(stores: &[Arc<dyn LogStore>; 2], hosts: &Arc<QueueHosts>) -> disk::Demand {
     // Weak references: the alarms may outlive a shutdown, and must not keep the databases open.
     let stores = stores.each_ref().map(Arc::downgrade);
@@ -125,22 +125,24 @@ pub(super) fn disk_demand(stores: &[Arc<dyn LogStore>; 2], hosts: &Arc<QueueHost
 
     Box::new(move || {
         let Some(hosts) = hosts.upgrade() else { return DiskDemand::default() };
-        let budget = hosts.groups.sessions.budget();
-        // Each publish is written to the write-ahead log, and again by a flush. Publishes for other nodes, and what
-        // waits for such nodes or for a commit, take no room in this node's stores.
-        let publishes = 2 * (budget.local_publishes.used() + budget.intake.uncommitted()) as u64;
         // Compaction copies from one segment at a time, which is less than half live.
         let classic = hosts.classic.store_stats();
         let dead = classic.disk_bytes.saturating_sub(classic.live_bytes);
         let compaction = classic.live_bytes.min(dead).min(classic_segment / 2);
 
-        let mut total = DiskDemand { unwritten: publishes + compaction, stored: classic.disk_bytes };
+        let mut total = DiskDemand { unwritten: compaction, stored: classic.disk_bytes };
         for demand in stores.iter().filter_map(|store| Some(store.upgrade()?.disk_demand())) {
             total.unwritten += demand.unwritten;
             total.stored += demand.stored;
         }
         total
     })
+}
+
+/// Lets the queues' database use the formats of this release, from the moment at which its feature flag is enabled.
+pub(super) fn follow_release(queues: &dyn Database, flags: &Arc<FeatureFlags>) {
+    let flags = Arc::downgrade(flags);
+    queues.allow_new_formats(Box::new(move || flags.upgrade().is_some_and(|flags| flags.has(Release::V0_11))));
 }
 
 /// Keeps catching up and repairing above the limit of the disk alarm, which an operator can change at any time.

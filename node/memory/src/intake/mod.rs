@@ -92,11 +92,6 @@ impl Intake {
         self.usage.sum()
     }
 
-    /// The bytes of open transactions in memory.
-    pub fn uncommitted(&self) -> usize {
-        self.usage.get(Kind::Uncommitted) + self.usage.get(Kind::Unwritten)
-    }
-
     /// The bytes that spools have moved to disk because they did not fit in memory.
     pub fn on_disk(&self) -> u64 {
         let accounts: Vec<Arc<IntakeAccount>> = self.accounts.lock().values().filter_map(Weak::upgrade).collect();

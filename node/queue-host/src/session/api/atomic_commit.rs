@@ -88,6 +88,11 @@ impl Session {
         if publish.route.in_doubt().is_some() {
             return Err(warren_error::Unavailable::NoMajority.into());
         }
+        // The source stores the message first, and could never pass it on to a target with too small a disk.
+        let exceeded = |queue: &Arc<QueueTarget>| self.driver.exceeded_size(queue, publish.message.len());
+        if let Some(limit) = publish.route.queues.iter().chain([&commit.source]).find_map(exceeded) {
+            return Err(self.refuse_commit(&commit.source, CommitRefusal::TooLarge { limit }));
+        }
         commit.push(publish).map_err(|reason| self.refuse_commit(&commit.source, reason))
     }
 

@@ -8,8 +8,7 @@ use std::collections::VecDeque;
 
 use rustc_hash::FxHashMap;
 use warren_memory::budget::Budget;
-use warren_metastore::projections::QueueTarget;
-use warren_proto::ids::{GroupId, NodeId};
+use warren_proto::ids::GroupId;
 use warren_raft::meter::Charge;
 
 use crate::session::ordered::OrderedStream;
@@ -68,10 +67,6 @@ impl Load {
     }
 }
 
-fn has_replica_on(queue: &QueueTarget, node: NodeId) -> bool {
-    queue.record().is_on(node)
-}
-
 struct Slot {
     stream: OrderedStream,
     /// Charges the stream's publishes in flight to the node's budget.
@@ -79,8 +74,6 @@ struct Slot {
     /// Charges the publishes that wait for an unreachable queue. They have a separate budget, so that they do not slow
     /// traffic to other queues.
     held: Charge,
-    /// Charges the publishes that this node's disk is about to store. `None` if the queue has no replica here.
-    local: Option<Charge>,
     /// Whether the sums include this stream.
     is_counted: bool,
     /// Whether it is listed in [`StreamTable::dirty`].
@@ -152,11 +145,8 @@ impl StreamTable {
             self.sums.changing.push(group);
             // New streams hasten the next sweep, or those to deleted queues could pile up faster than ticks find them.
             self.sweep_debt = self.sweep_debt.saturating_sub(2);
-            let stream = new();
-            let is_local = has_replica_on(stream.target(), stream.enqueuer().node);
             Box::new(Slot {
-                stream,
-                local: is_local.then(|| budget.local_publishes.charge(0)),
+                stream: new(),
                 in_flight: budget.publishes.charge(0),
                 held: budget.held_publishes.charge(0),
                 is_counted: false,
@@ -247,9 +237,6 @@ impl StreamTable {
 
             update(&mut slot.in_flight, slot.stream.pending().memory_in_flight());
             update(&mut slot.held, slot.stream.memory_held());
-            if let Some(local) = &mut slot.local {
-                update(local, slot.stream.pending().memory() - slot.stream.memory_held());
-            }
 
             if !slot.is_dirty && slot.stream.wants_transmit() {
                 slot.is_dirty = true;

@@ -9,6 +9,7 @@ pub mod confirms;
 pub(super) mod dropped;
 pub(super) mod fanout;
 pub(super) mod mandatory;
+mod oversize;
 pub(super) mod qos0_publish;
 mod reply_paths;
 pub(super) mod reroute;
@@ -238,6 +239,12 @@ impl Publishing {
 
     /// Appends a publish to one queue's stream, unless the stream refuses publishes.
     fn enqueue_at(&mut self, driver: &mut Driver, target: &Arc<QueueTarget>, mut publish: PendingPublish) {
+        if driver.exceeded_size(target, publish.message.len()).is_some() {
+            // A rejection has no cause in most protocols, and would only be retried.
+            self.dropped = DroppedPublish::of(&driver.router, target.group, Cause::TooLarge).map(Box::new);
+            return self.refuse(driver, publish.confirm, target.group, Cause::TooLarge);
+        }
+
         let needs_confirm = publish.addressing == Addressing::Direct && !driver.options.skips_unavailable_qos0;
         let mut stream = driver.stream_to(target);
         if needs_confirm {
