@@ -126,3 +126,4 @@ pub mod split_state;
 pub mod storage;
 #[allow(clippy::disallowed_types, reason = "runs in real time, in an order of its own")]
 pub mod transport;
+mod worker;

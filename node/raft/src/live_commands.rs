@@ -190,8 +190,11 @@ pub(crate) fn prune(data: &Bytes, positions: &[u16]) -> Option<Bytes> {
     let batch = Batch::parse(data.clone()).ok().filter(|batch| batch.len() > positions.len())?;
     let mut builder = BatchBuilder::new(MachineVersion(0));
     for position in 0..=*positions.last()? {
-        let command = positions.binary_search(&position).ok().and_then(|_| batch.get(position.into()));
-        builder.push(MachineVersion(0), |out| out.extend_from_slice(&command.unwrap_or_default())).ok()?;
+        if positions.binary_search(&position).is_ok() {
+            builder.push_copy(&batch, position.into());
+        } else {
+            builder.push(MachineVersion(0), |_| {}).ok()?;
+        }
     }
     Some(builder.finish(batch.ts_ms()))
 }

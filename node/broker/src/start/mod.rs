@@ -132,6 +132,7 @@ impl Broker {
         // entries.
         let (stores, ()) = tokio::join!(stores::open(&boot.config, boot.sessions.budget()), boot.ask_for_the_time());
         let (meta_store, queue_store) = stores?;
+        stores::follow_release(&*queue_store, &boot.flags);
         let lost_writes = queue_store.has_lost_writes();
 
         let vanished = stores::classic_store_vanished(&boot.identity, &boot.config, &boot.flags);

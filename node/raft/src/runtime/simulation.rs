@@ -189,13 +189,13 @@ impl Log {
         if self.write_at.take_if(|at| *at <= now).is_some() {
             self.write();
             if let Some(timed) = self.timed.take() {
-                self.writer.disk.end_write(timed, clock::local_ms());
+                self.writer.health().end_write(timed, clock::local_ms());
             }
             return Some(now);
         }
 
         if !self.queue.is_empty() {
-            self.timed.get_or_insert_with(|| self.writer.disk.begin_write(0, clock::local_ms()));
+            self.timed.get_or_insert_with(|| self.writer.health().begin_write(0, clock::local_ms()));
         }
         (!self.queue.is_empty())
             .then(|| *self.write_at.get_or_insert_with(|| now + WRITE_DELAY + Disk::current_latency()))

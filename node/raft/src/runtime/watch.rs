@@ -8,7 +8,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 /// The longest interval between two checks.
 const LONGEST_PERIOD: Duration = Duration::from_secs(5);
 
-/// What the writer is doing: a number that is odd while a write runs and never the same for two writes.
+/// What one of the writer's threads is doing: a number that is odd while a write runs and never the same for two writes.
 #[derive(Default)]
 pub(super) struct Progress(AtomicU64);
 
@@ -27,16 +27,16 @@ impl Progress {
 /// Returns true once a single write has run for `limit`, or false when the writer has dropped its end of the channel.
 ///
 /// It counts checks instead of reading a clock, so that a pause of the process is not blamed on the disk.
-pub(super) fn stalls(progress: &Progress, limit: Duration, writer: &Receiver<!>) -> bool {
+pub(super) fn stalls(threads: &[&Progress], limit: Duration, writer: &Receiver<!>) -> bool {
     let period = (limit / 10).clamp(Duration::from_millis(1), LONGEST_PERIOD);
-    let mut watch = Watch::default();
+    let mut watches: Vec<_> = threads.iter().map(|progress| (*progress, Watch::default())).collect();
     loop {
         match writer.recv_timeout(period) {
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return false,
             Ok(never) => match never {},
         }
-        if watch.look(progress, period) >= limit {
+        if watches.iter_mut().any(|(progress, watch)| watch.look(progress, period) >= limit) {
             return true;
         }
     }
@@ -87,7 +87,7 @@ mod tests {
         let progress = Progress::default();
         let began = Instant::now();
         progress.step();
-        assert!(stalls(&progress, LIMIT, &watched));
+        assert!(stalls(&[&Progress::default(), &progress], LIMIT, &watched));
         assert!(began.elapsed() >= LIMIT);
     }
 
@@ -95,6 +95,6 @@ mod tests {
     fn it_ends_with_the_writer() {
         let (writer, watched) = crossbeam_channel::bounded(0);
         drop(writer);
-        assert!(!stalls(&Progress::default(), LIMIT, &watched));
+        assert!(!stalls(&[&Progress::default()], LIMIT, &watched));
     }
 }

@@ -10,7 +10,7 @@ use warren_env::blocking::thread;
 use super::bulk::BulkWorker;
 use super::mailbox::{Inbox, MailSender, SharedCore};
 use super::shard::{self, Mail};
-use super::writer::{PendingWrite, Writer};
+use super::writer::{PendingWrite, Syncer, Writer};
 use super::{HostConfig, watch};
 use crate::log_store::StoreError;
 use crate::machine::StateMachine;
@@ -45,17 +45,17 @@ impl<M: StateMachine> Workers<M> {
         }
 
         // The watch ends with the writer, whose thread holds the other end of this channel.
-        let progress = writer.progress.clone();
-        let fatal = writer.fatal.clone();
+        let disk = writer.disk_side();
         let limit = config.stall_limit;
         let (writer_alive, watched) = crossbeam_channel::bounded(0);
         threads.push(thread(format!("{name}-watch"), move || {
-            if watch::stalls(&progress, limit, &watched) {
-                fatal(StoreError::Write(format!("disk stalled: a write has not completed after {limit:?}")));
+            if watch::stalls(&[&disk.writing, &disk.syncing], limit, &watched) {
+                (disk.fatal)(StoreError::Write(format!("disk stalled: a write has not completed after {limit:?}")));
             }
         })?);
+        let syncer = Syncer::start(format!("{name}-syncer"))?;
         threads.push(thread(format!("{name}-writer"), move || {
-            writer.run(to_write);
+            writer.run(to_write, syncer);
             drop(writer_alive);
         })?);
         threads.push(thread(format!("{name}-bulk"), move || bulk.run())?);

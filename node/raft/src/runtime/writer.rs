@@ -1,26 +1,35 @@
 //! The log's writer. It does group commit: all writes that the shards submit during one sync are made durable together
 //! by the next sync.
+//!
+//! A large write is synced by a second thread, the *syncer*, while the writer fills the next one. A small write stays on
+//! the writer's thread, because waking another would cost more than the overlap gains.
 
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use rustc_hash::FxHashSet;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use warren_env::time::Instant;
+use warren_proto::batch::{BodyKey, shared_bodies};
 
 use super::mailbox::Waker;
 use super::sharing::Sharing;
 use super::watch::Progress;
 use super::{Fatal, clock};
-use crate::disk::DiskHealth;
+use crate::disk::{DiskHealth, TimedWrite};
 use crate::driver::WriteBatch;
 use crate::histogram::Histogram;
-use crate::log_store::{LogStore, Write};
+use crate::log_store::{LogStore, StoreError, Write};
 use crate::meter::Charge;
+use crate::worker::{Completion, Worker};
 
 /// One write takes no further batches once it has this many bytes or changes.
 const MAX_BYTES: usize = 4 << 20;
 const MAX_WRITES: usize = 4096;
+/// A write of this many bytes goes to the syncer.
+const OVERLAP_BYTES: usize = 1 << 20;
 
 /// A shard's writes on their way to the disk.
 pub(super) struct PendingWrite {
@@ -70,21 +79,137 @@ pub(super) fn channel() -> (UnboundedSender<PendingWrite>, UnboundedReceiver<Pen
     unbounded_channel()
 }
 
-/// Makes the shards' batches durable. After a failed write it calls `fatal` and never reports anything durable again.
-pub(super) struct Writer {
+/// The batches of one write.
+#[derive(Default)]
+struct Round {
+    writes: Vec<Write>,
+    charges: Vec<Charge>,
+    /// For each shard, the number of its last batch.
+    newest: Vec<Option<u64>>,
+    /// The size of the batches, with each of `bodies` counted once.
+    bytes: usize,
+    bodies: FxHashSet<BodyKey>,
+}
+
+impl Round {
+    fn add(&mut self, PendingWrite { shard, batch, charge }: PendingWrite) {
+        self.newest.resize(self.newest.len().max(shard + 1), None);
+        self.newest[shard] = Some(batch.number);
+
+        let entries = batch.writes.iter().flat_map(|write| match write {
+            Write::Append(_, entries) => &entries[..],
+            _ => &[],
+        });
+        let bodies = entries.flat_map(|entry| shared_bodies(&entry.data));
+        let repeated = bodies.filter(|(body, _)| !self.bodies.insert(body.key)).map(|(_, place)| place.len());
+        self.bytes += charge.bytes().saturating_sub(repeated.sum());
+
+        self.charges.push(charge);
+        self.writes.extend(batch.writes);
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes >= MAX_BYTES || self.writes.len() >= MAX_WRITES
+    }
+
+    /// Frees the entries, and keeps the buffers.
+    fn clear(&mut self) {
+        self.writes.clear();
+        self.charges.clear();
+        self.bodies.clear();
+        self.bytes = 0;
+    }
+}
+
+/// What the writer, the syncer and the watch have in common.
+pub(super) struct DiskSide {
     store: Arc<dyn LogStore>,
     shards: Vec<ShardNotifier>,
     stats: Arc<WriterStats>,
-    sharing: Arc<Sharing>,
-    pub disk: Arc<DiskHealth>,
-    pub progress: Arc<Progress>,
+    health: Arc<DiskHealth>,
+    pub writing: Progress,
+    pub syncing: Progress,
     pub fatal: Fatal,
-    failed: bool,
-    /// Emptied after each write; their buffers are kept.
-    writes: Vec<Write>,
-    charges: Vec<Charge>,
-    /// For each shard, the number of its last batch in this write.
-    newest: Vec<Option<u64>>,
+    has_failed: AtomicBool,
+}
+
+impl DiskSide {
+    /// Calls the store under the watch. Returns false if this write or any before it has failed.
+    fn attempt(&self, thread: &Progress, call: impl FnOnce(&dyn LogStore) -> Result<(), StoreError>) -> bool {
+        thread.step();
+        let outcome = call(&*self.store);
+        thread.step();
+        if let Err(error) = outcome
+            && !self.has_failed.swap(true, Ordering::AcqRel)
+        {
+            tracing::error!(%error, "log write failed; no further writes are acknowledged");
+            (self.fatal)(error);
+        }
+        !self.has_failed.load(Ordering::Acquire)
+    }
+
+    /// Tells the shards that a round is durable, and empties it.
+    fn acknowledge(&self, round: &mut Round, began: Instant) {
+        crate::failpoint!("raft.after_persist");
+        self.stats.synced(&round.writes, round.bytes as u64, began);
+        round.clear();
+        for (shard, number) in self.shards.iter().zip(&mut round.newest) {
+            if let Some(number) = number.take() {
+                shard.persisted.store(number, Ordering::Release);
+                shard.waker.wake();
+            }
+        }
+    }
+
+    fn end_write(&self, timed: TimedWrite) {
+        self.health.end_write(timed, clock::local_ms());
+        self.health.set_sync_latency(self.store.sync_latency());
+    }
+}
+
+/// A write that the store has begun.
+struct Begun {
+    disk: Arc<DiskSide>,
+    round: Round,
+    timed: TimedWrite,
+    began: Instant,
+}
+
+impl Begun {
+    /// A failure goes to `fatal`, so this returns none.
+    fn finish(mut self) -> io::Result<()> {
+        if self.disk.attempt(&self.disk.syncing, |store| store.finish_write()) {
+            self.disk.acknowledge(&mut self.round, self.began);
+            self.disk.end_write(self.timed);
+        }
+        Ok(())
+    }
+}
+
+/// The thread that finishes large writes, one at a time. Dropping it waits for the last.
+pub(super) struct Syncer {
+    worker: Worker<Begun>,
+    running: Option<Completion>,
+}
+
+impl Syncer {
+    pub fn start(name: String) -> io::Result<Self> {
+        Ok(Syncer { worker: Worker::start(name, Begun::finish)?, running: None })
+    }
+
+    /// Waits for the write under way. Shards must hear of their batches in order.
+    fn await_idle(&mut self, disk: &DiskSide) {
+        if let Some(Err(error)) = self.running.take().map(Completion::wait) {
+            disk.attempt(&disk.writing, |_| Err(StoreError::Write(error.to_string())));
+        }
+    }
+}
+
+/// Makes the shards' batches durable. After a failed write it calls `fatal` and never reports anything durable again.
+pub(super) struct Writer {
+    disk: Arc<DiskSide>,
+    sharing: Arc<Sharing>,
+    round: Round,
 }
 
 impl Writer {
@@ -93,84 +218,99 @@ impl Writer {
         shards: Vec<ShardNotifier>,
         stats: Arc<WriterStats>,
         sharing: Arc<Sharing>,
-        disk: Arc<DiskHealth>,
+        health: Arc<DiskHealth>,
         fatal: Fatal,
     ) -> Self {
-        Writer {
+        let disk = DiskSide {
             store,
-            newest: vec![None; shards.len()],
             shards,
             stats,
-            sharing,
-            disk,
-            progress: Arc::default(),
+            health,
+            writing: Progress::default(),
+            syncing: Progress::default(),
             fatal,
-            failed: false,
-            writes: Vec::new(),
-            charges: Vec::new(),
-        }
+            has_failed: AtomicBool::new(false),
+        };
+        Writer { disk: Arc::new(disk), sharing, round: Round::default() }
+    }
+
+    pub fn disk_side(&self) -> Arc<DiskSide> {
+        self.disk.clone()
+    }
+
+    #[cfg(feature = "simulation")]
+    pub fn health(&self) -> &DiskHealth {
+        &self.disk.health
     }
 
     /// Runs the writer's thread, until every sender is gone.
-    pub fn run(mut self, mut queue: UnboundedReceiver<PendingWrite>) {
+    pub fn run(mut self, mut queue: UnboundedReceiver<PendingWrite>, mut syncer: Syncer) {
         while let Some(first) = queue.blocking_recv() {
             self.sharing.await_writers_turn();
-            self.step(first, &mut queue);
+            self.gather(Some(first), &mut queue);
+            if self.round.bytes < OVERLAP_BYTES && syncer.running.is_some() {
+                // A small write gains nothing from an early start, so it takes what arrives during the last sync.
+                syncer.await_idle(&self.disk);
+                self.gather(None, &mut queue);
+            }
+
+            if self.round.bytes < OVERLAP_BYTES {
+                self.write();
+            } else if let Some(begun) = self.begin_write() {
+                syncer.await_idle(&self.disk);
+                syncer.running = Some(syncer.worker.submit(begun));
+            }
         }
     }
 
     /// Writes `first` and what waits behind it with one sync, and tells the shards.
+    #[cfg(feature = "simulation")]
     pub fn step(&mut self, first: PendingWrite, queue: &mut UnboundedReceiver<PendingWrite>) {
-        if self.failed {
-            // The batch is dropped, so that the queue does not grow.
-            return;
-        }
+        self.gather(Some(first), queue);
+        self.write();
+    }
 
-        let Writer { store, shards, stats, disk, progress, writes, charges, newest, .. } = self;
-        let mut bytes = 0;
-        let mut next = Some(first);
-        while let Some(write) = next.take() {
-            newest[write.shard] = Some(write.batch.number);
-            bytes += write.charge.bytes();
-            charges.push(write.charge);
-            stats.batches.fetch_add(1, Ordering::Relaxed);
-            writes.extend(write.batch.writes);
-            if bytes >= MAX_BYTES || writes.len() >= MAX_WRITES {
-                break;
-            }
-            next = queue.try_recv().ok();
+    /// Adds `first` and the batches that wait to the round, until it is full.
+    fn gather(&mut self, mut first: Option<PendingWrite>, queue: &mut UnboundedReceiver<PendingWrite>) {
+        while !self.round.is_full()
+            && let Some(write) = first.take().or_else(|| queue.try_recv().ok())
+        {
+            self.round.add(write);
+            self.disk.stats.batches.fetch_add(1, Ordering::Relaxed);
         }
+        self.disk.stats.waiting.store(queue.len() as u64, Ordering::Relaxed);
+    }
 
-        stats.waiting.store(queue.len() as u64, Ordering::Relaxed);
-        progress.step();
-        let timed = disk.begin_write(bytes, clock::local_ms());
-        let began = Instant::now();
-        let written = store.write(writes);
-        progress.step();
-        if let Err(error) = written {
-            tracing::error!(%error, "log write failed; no further writes are acknowledged");
-            self.failed = true;
-            (self.fatal)(error);
-            return;
-        }
-        crate::failpoint!("raft.after_persist");
-
-        stats.synced(writes, bytes as u64, began);
-        writes.clear();
-        charges.clear();
-        for (shard, number) in shards.iter().zip(newest) {
-            if let Some(number) = number.take() {
-                shard.persisted.store(number, Ordering::Release);
-                shard.waker.wake();
+    /// Passes the round to `call`. `None` after any failure: the round is then dropped, so that the queue does not grow.
+    fn start(
+        &mut self,
+        call: impl FnOnce(&dyn LogStore, &[Write]) -> Result<(), StoreError>,
+    ) -> Option<(TimedWrite, Instant)> {
+        let Writer { disk, round, .. } = self;
+        if !disk.has_failed.load(Ordering::Acquire) {
+            let started = (disk.health.begin_write(round.bytes, clock::local_ms()), Instant::now());
+            if disk.attempt(&disk.writing, |store| call(store, &round.writes)) {
+                return Some(started);
             }
         }
+        round.clear();
+        None
+    }
+
+    fn write(&mut self) {
+        let Some((timed, began)) = self.start(|store, writes| store.write(writes)) else { return };
+        self.disk.acknowledge(&mut self.round, began);
 
         // Preallocation comes after the shards were notified, so that it does not delay this write's confirms.
-        progress.step();
-        store.make_room();
-        progress.step();
-        disk.end_write(timed, clock::local_ms());
-        disk.set_sync_latency(store.sync_latency());
+        self.disk.writing.step();
+        self.disk.store.make_room();
+        self.disk.writing.step();
+        self.disk.end_write(timed);
+    }
+
+    fn begin_write(&mut self) -> Option<Begun> {
+        let (timed, began) = self.start(|store, writes| store.begin_write(writes))?;
+        Some(Begun { disk: self.disk.clone(), round: std::mem::take(&mut self.round), timed, began })
     }
 }
 

@@ -203,10 +203,15 @@ impl Blobs {
         }
     }
 
-    /// Deletes the files for whose segment and group `is_dead` returns true. Streams' hard links to them stay.
-    pub fn sweep(&self, is_dead: impl Fn(u32, GroupId) -> bool) -> Result<(), StoreError> {
+    /// The segments and groups of the files for which `select` returns true.
+    pub fn select_files(&self, select: impl Fn(u32, GroupId) -> bool) -> Vec<(u32, GroupId)> {
         let files = self.files.lock().clone();
-        for (segment, group) in files.into_iter().filter(|(segment, group)| is_dead(*segment, *group)) {
+        files.into_iter().filter(|(segment, group)| select(*segment, *group)).collect()
+    }
+
+    /// Deletes files. Streams' hard links to them stay.
+    pub fn delete(&self, files: Vec<(u32, GroupId)>) -> Result<(), StoreError> {
+        for (segment, group) in files {
             let path = self.path(segment, group);
             if let Err(error) = fs::remove_file(&path)
                 && error.kind() != io::ErrorKind::NotFound

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::log_store::MIN_BLOB_BYTES;
-
 /// What an operator does about a corrupted store of queues.
 pub(super) const WIPE: &str = "stop this node, delete its data directory and start it again: it rejoins as a new \
     member and is filled from its peers";
@@ -25,8 +23,10 @@ pub struct StoreConfig {
     pub idle_close: Duration,
     /// Threads that flush and compact.
     pub background_jobs: i32,
-    /// The smallest entry that goes to a shared blob file. Not zero.
+    /// The smallest entry that goes to a shared blob file.
     pub min_blob_bytes: usize,
+    /// A write uses one shared blob file for each so many bytes of such entries. Not zero.
+    pub blob_write_bytes: usize,
     /// Threads that write shared blob files, counting the caller's. Each has a file of its own in every segment.
     pub blob_writers: u8,
     /// Whether the log holds messages, which are read one at a time and can be huge. Its entries are then stored in
@@ -47,7 +47,8 @@ impl StoreConfig {
             block_cache: 16 << 20,
             idle_close: Duration::from_secs(20),
             background_jobs: 2,
-            min_blob_bytes: MIN_BLOB_BYTES,
+            min_blob_bytes: 4 << 10,
+            blob_write_bytes: 256 << 10,
             // A write has about 4 MiB at most, so further threads would mostly add syncs.
             blob_writers: (warren_env::blocking::cores() / 2).clamp(1, 4) as u8,
             holds_messages: true,

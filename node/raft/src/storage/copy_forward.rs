@@ -1,18 +1,21 @@
-//! Copies the alive entries of mostly dead segments into the open one, so that their files can be deleted.
+//! Copies the alive entries and bodies of mostly dead segments into the open one, so that their files can be
+//! deleted.
 //!
 //! This is the log's only compaction. It bounds the disk space at twice the live bytes.
 
 use std::collections::{HashMap, VecDeque};
 
 use rocksdb::Range;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::GroupId;
 
 use super::batch::Batch;
+use super::bodies::{self, Stripped};
 use super::index::{Index, Run};
 use super::sparse::Survey;
 use super::upkeep::{closed, segments_of};
-use super::{RocksStore, Segment, keys, values};
-use crate::log_store::{Entry, StoreError};
+use super::{RocksStore, Segment, keys, read_error, values};
+use crate::log_store::StoreError;
 
 /// A closed segment is worth copying if less than half of its bytes are alive and its files have this many bytes.
 const MIN_SPARSE_BYTES: u64 = 1 << 20;
@@ -107,7 +110,8 @@ impl RocksStore {
         let total = files.bytes + files.blob_bytes;
         let mut limit = (total / 2).min(self.space.max_live_to_copy(self.config.holds_messages));
         let listed: u64 = segments.clone().map(|(number, _)| survey.listed_bytes(*number)).sum();
-        if total < MIN_SPARSE_BYTES || listed >= limit {
+        let least: u64 = segments.clone().map(|(number, _)| survey.least_bytes(*number)).sum();
+        if total < MIN_SPARSE_BYTES || least >= limit {
             return Ok(false);
         }
 
@@ -143,7 +147,7 @@ impl RocksStore {
         Ok(bytes)
     }
 
-    /// Bytes of a closed segment's staged entries, and of its alive ones above an index for each group.
+    /// Bytes of a closed segment's bodies and staged entries, and of its alive ones above an index for each group.
     pub(super) fn entry_bytes(&self, number: u32, above: impl Fn(GroupId, &Index) -> u64) -> Result<u64, StoreError> {
         let indexes: Vec<_> = self.groups.read().iter().map(|(group, index)| (*group, index.clone())).collect();
         let here = |run: &&Run| run.segment == number;
@@ -157,7 +161,7 @@ impl RocksStore {
             bounds.extend(staged.map(|run| (key(*group, run.first), key(*group, run.last + 1))));
         }
 
-        let mut in_blobs = 0;
+        let mut in_blobs = self.bodies.lock().stored_bytes(number);
         for (group, index) in indexes {
             let first = above(group, &index) + 1;
             in_blobs += self.shared.catalog.lock().bytes_of(number, group, first - 1);
@@ -171,13 +175,83 @@ impl RocksStore {
         Ok(in_blobs + self.db.get_approximate_sizes_cf(self.family(keys::LOG)?, &ranges).iter().sum::<u64>())
     }
 
-    /// Copies a closed segment's alive entries, batch by batch, until `budget` bytes are spent.
+    /// Copies a closed segment's alive entries and bodies, batch by batch, until `budget` bytes are spent.
     pub(super) fn copy_segment(&self, segment: u32, budget: &mut u64) -> Result<(), StoreError> {
         let holds = |runs: &[Run]| runs.iter().any(|r| r.segment == segment);
         let mut groups: VecDeque<GroupId> =
             self.groups.read().iter().filter(|(_, i)| holds(&i.runs)).map(|(group, _)| *group).collect();
         while *budget > 0 && !groups.is_empty() {
             *budget = budget.saturating_sub(self.copy_some(&mut groups, segment)?.max(1));
+        }
+        self.copy_bodies(segment, budget)
+    }
+
+    fn copy_bodies(&self, segment: u32, budget: &mut u64) -> Result<(), StoreError> {
+        let list = self.db.get_cf(self.family(keys::META)?, keys::body_list(segment)).map_err(read_error)?;
+        let list = list.map(|list| bodies::parse_list(segment, &list)).transpose()?.unwrap_or_default();
+        let is_here = |key| self.bodies.lock().place(key).flatten().is_some_and(|place| place.segment == segment);
+        let mut keys = list.places.into_iter().map(|(key, _)| key).filter(|key| is_here(*key)).peekable();
+
+        let mut unreadable = None;
+        while *budget > 0 && keys.peek().is_some() {
+            // A body never changes, so it can be read before the writer's lock is taken.
+            let mut read = Vec::new();
+            let mut bytes = 0;
+            while let Some(key) = keys.next_if(|_| bytes < COPY_BATCH) {
+                match self.read_body(key) {
+                    Ok(body) => read.extend(body.map(|body| (key, body))),
+                    Err(error) => unreadable = Some((key, error)),
+                }
+                bytes += u64::from(key.length);
+            }
+
+            *budget = budget.saturating_sub(bytes);
+            self.in_batch(|_, batch| {
+                read.retain(|(key, _)| is_here(*key));
+                batch.open_blob_files(&[], &Vec::from_iter(read.iter().map(|(_, body)| body.len())));
+                read.into_iter().for_each(|(key, body)| batch.put_body(key, body));
+                Ok(())
+            })?;
+        }
+
+        if let Some((key, error)) = unreadable {
+            self.report_body(key, error);
+        }
+        Ok(())
+    }
+
+    /// Reports a body that cannot be read as damage of one of its entries. That entry's repair heals it for all.
+    fn report_body(&self, key: BodyKey, error: StoreError) {
+        tracing::warn!(%error, "a shared body cannot be copied to a newer segment");
+        let table = self.bodies.lock();
+        let found = table.references(0..=u32::MAX).find_map(|(owner, mut references)| {
+            references.find(|(_, other)| *other == key).map(|(command, _)| (owner.group, command.index()))
+        });
+        drop(table);
+        if let Some((group, at)) = found {
+            let _ = self.report_corruption(group, Some(&[at]), Err::<(), _>(error));
+        }
+    }
+
+    /// Copies the entries that [pin bodies](Self::pinning_entries) forward without their dead commands, so that a slow
+    /// queue keeps only the bodies of its own messages.
+    pub(super) fn unpin_bodies(&self) -> Result<(), StoreError> {
+        let open = self.lock_writer()?.open;
+        let mut entries = self.pinning_entries(open).into_iter().peekable();
+        while entries.peek().is_some() {
+            self.in_batch(|store, batch| {
+                let mut bytes = 0;
+                for _ in 0..COPY_RUNS {
+                    let Some((group, at)) = entries.next_if(|_| bytes < COPY_BATCH) else { break };
+                    let Ok(index) = batch.index(store, group).cloned() else { continue };
+                    // The entry may have moved meanwhile, and no key may be written twice. An entry that cannot be read
+                    // stays, until a delivery or the scrub reports it.
+                    if let Some(run) = index.run_of(at).filter(|run| run.segment < open && index.is_alive(at)) {
+                        copy_run(store, batch, group, &index, Run { first: at, last: at, ..*run }, &mut bytes)?;
+                    }
+                }
+                Ok(())
+            })?;
         }
         Ok(())
     }
@@ -193,7 +267,7 @@ impl RocksStore {
         self.in_batch(|store, batch| {
             for _ in 0..COPY_RUNS {
                 let Some(group) = groups.front().copied().filter(|_| bytes < COPY_BATCH) else { break };
-                match copy_run(store, batch, group, segment, &mut bytes)? {
+                match copy_first_run(store, batch, group, segment, &mut bytes)? {
                     Copied::Some => {}
                     Copied::Nothing => drop(groups.pop_front()),
                     Copied::Unreadable(near, error) => {
@@ -224,9 +298,8 @@ enum Copied {
     Unreadable(u64, StoreError),
 }
 
-/// Copies the alive entries of a group's first run in a segment, without their dead commands. Adds the work to `bytes`,
-/// and stops once that reaches [`COPY_BATCH`].
-fn copy_run(
+/// [Copies](copy_run) a group's first run in a segment.
+fn copy_first_run(
     store: &RocksStore,
     batch: &mut Batch<'_>,
     group: GroupId,
@@ -235,22 +308,35 @@ fn copy_run(
 ) -> Result<Copied, StoreError> {
     let Ok(index) = batch.index(store, group).cloned() else { return Ok(Copied::Nothing) };
     let Some(run) = index.runs.iter().find(|r| r.segment == segment).copied() else { return Ok(Copied::Nothing) };
+    copy_run(store, batch, group, &index, run, bytes)
+}
 
-    let first_unread = |entries: &[Entry]| {
-        let mut read = entries.iter().map(|entry| entry.index);
+/// Copies the alive entries of a run, without their dead commands. Their shared bodies stay where they are. Adds the
+/// work to `bytes`, and stops once that reaches [`COPY_BATCH`].
+fn copy_run(
+    store: &RocksStore,
+    batch: &mut Batch<'_>,
+    group: GroupId,
+    index: &Index,
+    run: Run,
+    bytes: &mut u64,
+) -> Result<Copied, StoreError> {
+    let segment = run.segment;
+    let first_unread = |entries: &[Stripped]| {
+        let mut read = entries.iter().map(|stripped| stripped.entry.index);
         let mut alive = index.alive_within(run.first, run.last).into_iter().flatten();
         alive.find(|alive| read.next() != Some(*alive)).unwrap_or(run.first)
     };
 
-    let mut entries: Vec<Entry> = Vec::new();
+    let mut entries: Vec<Stripped> = Vec::new();
     for range in index.alive_within(run.first, run.last) {
         if *bytes >= COPY_BATCH {
             break;
         }
         let part = Run { first: *range.start(), last: *range.end(), ..run };
-        let read = store.scan_pruned(group, &index, &part, |entry, read| {
-            *bytes += read.max(entry.data.len() as u64) + 1;
-            entries.push(entry);
+        let read = store.scan_pruned(group, index, &part, |stripped, read| {
+            *bytes += read.max(stripped.entry.data.len() as u64) + 1;
+            entries.push(stripped);
             *bytes < COPY_BATCH
         });
         if let Err(error) = read {
@@ -260,17 +346,23 @@ fn copy_run(
 
     // Check that every alive entry was read. A scan silently skips missing entries, and relocating the run would hide
     // their loss.
-    let done = if *bytes >= COPY_BATCH { entries.last().map_or(run.last, |e| e.index) } else { run.last };
+    let done = if *bytes >= COPY_BATCH { entries.last().map_or(run.last, |e| e.entry.index) } else { run.last };
     if index.alive_in(&Run { last: done, ..run }) != entries.len() as u64 {
         let missing = format_args!("group {group}: entries of segment {segment} are missing");
         return Ok(Copied::Unreadable(first_unread(&entries), values::corrupt(missing)));
     }
 
-    batch.prepare(store, entries.iter());
-    for entry in &entries {
-        batch.put_entry(store, group, entry, run.staged);
+    let whole = entries.iter().filter(|stripped| stripped.bodies.is_empty());
+    batch.prepare(store, whole.map(|stripped| &stripped.entry));
+    for Stripped { entry, bodies } in &entries {
+        if bodies.is_empty() {
+            batch.put_entry(store, group, entry, run.staged);
+        } else {
+            batch.put_stripped(store, group, entry, bodies, run.staged);
+        }
     }
 
+    // The old entries die only now, so that their bodies always have a reference.
     batch.mark_dead(group, &run, index.alive_within(run.first, done));
     batch.note_row(segment, group);
     let open = batch.writer.open;

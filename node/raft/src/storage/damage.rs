@@ -3,6 +3,7 @@
 //! Nothing about damage is stored. The index still says where a damaged entry is and which term it has, so the log
 //! keeps its length, and each read of that entry fails until it is replaced or dies.
 
+use warren_proto::batch::shared_bodies;
 use warren_proto::ids::{GroupId, MemberUid};
 
 use super::RocksStore;
@@ -81,9 +82,8 @@ impl RocksStore {
         }
 
         if !failed.is_empty() {
-            // Ignore failures of entries that have died or moved meanwhile. Wait for the writer's lock first, because a
-            // batch publishes its index before it releases that lock.
-            drop(self.writer.lock());
+            // Ignore failures of entries that have died or moved meanwhile, in a batch that may not be published yet.
+            self.await_writes();
             let index = self.index(group);
             failed.retain(|(key, _)| index.as_ref().is_some_and(|index| index.holds(key)));
         }
@@ -99,7 +99,11 @@ impl RocksStore {
         member: MemberUid,
         entries: &[Entry],
     ) -> Result<u64, StoreError> {
-        self.leave_open_segment(group, entries);
+        // A failed read marks a shared body as damaged, so that the copy's body is written, for all its entries.
+        for (body, _) in entries.iter().flat_map(|entry| shared_bodies(&entry.data)) {
+            let _ = self.read_body(body.key);
+        }
+        self.leave_open_segment(group, entries)?;
 
         let mut replaced = 0;
         self.in_batch(|store, batch| {
@@ -129,11 +133,12 @@ impl RocksStore {
     }
 
     /// Has the next batch close the open segment if that holds one of the entries: no key may be written twice.
-    fn leave_open_segment(&self, group: GroupId, entries: &[Entry]) {
-        let mut writer = self.writer.lock();
-        let Some(index) = self.index(group) else { return };
+    fn leave_open_segment(&self, group: GroupId, entries: &[Entry]) -> Result<(), StoreError> {
+        let mut writer = self.lock_writer()?;
+        let Some(index) = self.index(group) else { return Ok(()) };
         if entries.iter().filter_map(|entry| index.run_of(entry.index)).any(|run| run.segment == writer.open) {
             writer.unflushed = writer.unflushed.max(self.config.segment_bytes);
         }
+        Ok(())
     }
 }

@@ -7,7 +7,7 @@ use warren_proto::peer::{SnapshotOffer, StoredMembership, StoredRuns, StoredSegm
 
 use super::keys::{self, ENTRY_KEY, EntryKey, GroupKey};
 use super::state_blocks::BlockList;
-use super::{pages, ranges, shared, values, wal_tail};
+use super::{bodies, pages, ranges, shared, values, wal_tail};
 use crate::driver::{decode_change, encode_change, snapshot_of_offer};
 
 /// A key of any column family.
@@ -17,6 +17,9 @@ pub fn key(bytes: &[u8]) {
     }
     if let Some((segment, group)) = keys::parse_runs(bytes) {
         assert_eq!(keys::runs(segment, group), bytes);
+    }
+    if let Some((segment, body)) = keys::parse_body(bytes) {
+        assert_eq!(keys::body(segment, body), bytes);
     }
     if let Some(segment) = keys::parse_segment(bytes) {
         assert_eq!(keys::segment(segment), bytes);
@@ -39,6 +42,11 @@ pub fn value(bytes: &[u8]) {
     if let Ok(blobs) = shared::parse_list(1, bytes) {
         assert_eq!(shared::encode_list(&blobs), bytes);
     }
+    if let Ok(Some(head)) = bodies::Head::parse(bytes) {
+        let mut again = Vec::new();
+        bodies::Head::put_table(&head.bodies, &mut again);
+        assert_eq!([&again[..], head.pages].concat(), bytes);
+    }
     if let Ok(list) = BlockList::parse(bytes) {
         assert_eq!(BlockList::parse(&list.encode()).expect("what was written can be read"), list);
     }
@@ -60,6 +68,8 @@ pub fn value(bytes: &[u8]) {
 
     // The same bytes stand for a head and for each of its pages.
     let _ = pages::PageReader::new(bytes, &mut |_| Ok(Some(bytes.to_vec()))).and_then(pages::PageReader::batch);
+    let _ = bodies::parse_list(1, bytes);
+    let _ = bodies::parse_value(1, bytes);
     let _ = values::parse_founding(bytes);
     let _ = values::parse_message::<StoredRuns>("row", bytes);
     let _ = values::parse_message::<StoredSegment>("segment", bytes);

@@ -1,5 +1,6 @@
 //! Keys of the three column families. All numbers are big-endian, so that keys sort as the numbers do.
 
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::GroupId;
 
 use crate::split_state::Digest;
@@ -32,6 +33,7 @@ pub(super) enum GroupKey {
 const RUNS: u8 = 0x02;
 const SEGMENT: u8 = 0x03;
 const BLOB_LIST: u8 = 0x04;
+const BODY_LIST: u8 = 0x05;
 
 /// Length of a key of [`group`].
 pub(super) const GROUP_KEY: usize = 1 + 8;
@@ -101,6 +103,19 @@ pub(super) fn parse_blob_list(key: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(key.strip_prefix(&[BLOB_LIST])?.try_into().ok()?))
 }
 
+/// `meta`: the shared bodies that a segment stored and referred to when it closed.
+pub(super) fn body_list(segment: u32) -> Vec<u8> {
+    segment_prefix(BODY_LIST, segment)
+}
+
+/// First of all keys of [`body_list`], and the first key above them.
+pub(super) const ALL_BODY_LISTS: ([u8; 1], [u8; 1]) = ([BODY_LIST], [BODY_LIST + 1]);
+
+/// The segment of such a key.
+pub(super) fn parse_body_list(key: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(key.strip_prefix(&[BODY_LIST])?.try_into().ok()?))
+}
+
 fn segment_prefix(kind: u8, segment: u32) -> Vec<u8> {
     let mut key = vec![kind];
     key.extend_from_slice(&segment.to_be_bytes());
@@ -152,6 +167,24 @@ impl EntryKey {
             staged,
         })
     }
+}
+
+/// Stands in a body's key where an entry's has its group. It sorts the bodies behind all entries of their segment, and
+/// gives their keys a length that no entry or part has.
+const BODY_MARK: [u8; 9] = [0xff; 9];
+
+/// `log`: a shared body.
+pub(super) fn body(segment: u32, body: BodyKey) -> Vec<u8> {
+    let mut key = [&segment.to_be_bytes()[..], &BODY_MARK].concat();
+    body.encode(&mut key);
+    key
+}
+
+/// Segment and body of a key of [`body`].
+pub(super) fn parse_body(key: &[u8]) -> Option<(u32, BodyKey)> {
+    let (segment, rest) = key.split_first_chunk()?;
+    let mut rest = rest.strip_prefix(&BODY_MARK).filter(|rest| rest.len() == BodyKey::BYTES)?;
+    Some((u32::from_be_bytes(*segment), BodyKey::take(&mut rest)?))
 }
 
 /// First key of a segment in `log`: the end of the one before it.

@@ -49,7 +49,15 @@ impl Layout {
         if entry.data.len() <= PAGE_BYTES && batch.ranges().all(|command| !command.is_empty()) {
             return None;
         }
+        Some(Layout::of_batch(&entry.data, &batch))
+    }
 
+    /// The layout of a stripped entry, which has pages whatever its size.
+    pub fn of_stripped(entry: &Entry) -> Self {
+        Layout::of_batch(&entry.data, &Batch::parse(entry.data.clone()).expect("this process has built the batch"))
+    }
+
+    fn of_batch(data: &Bytes, batch: &Batch) -> Self {
         let mut records = Vec::with_capacity(batch.len());
         let mut starts = Vec::new();
         let mut room = 0;
@@ -70,13 +78,7 @@ impl Layout {
         if starts.len() == 1 {
             starts.clear();
         }
-        Some(Layout {
-            data: entry.data.clone(),
-            ts_ms: batch.ts_ms(),
-            last_position: (batch.len() - 1) as u16,
-            records,
-            starts,
-        })
+        Layout { data: data.clone(), ts_ms: batch.ts_ms(), last_position: (batch.len() - 1) as u16, records, starts }
     }
 
     /// The number of pages with keys of their own.

@@ -10,6 +10,7 @@ use warren_files::{self as fs, File};
 use warren_proto::ids::{GroupId, MemberUid};
 
 use super::blobs::{IN_BLOB, Pointer};
+use super::bodies::Head;
 use super::keys::{self, ENTRY_KEY, EntryKey, GroupKey};
 use super::{RocksStore, read_error, shared, split, values};
 use crate::log_store::{Entry, StoreError};
@@ -148,6 +149,17 @@ impl RocksStore {
         Ok(())
     }
 
+    /// Adds a stripped entry with its bodies, unless it is dead and they were freed.
+    fn add_restored(&self, key: &EntryKey, value: &[u8], out: &mut Rows<'_>) -> io::Result<()> {
+        match self.load_entry(key, value) {
+            Ok(Some(entry)) => out.add_split(key, &entry)?,
+            Err(error @ StoreError::Read(_)) => return Err(io::Error::other(error)),
+            Ok(None) if !self.index(key.group).is_some_and(|index| index.holds(key)) => {}
+            Ok(None) | Err(_) => out.unreadable += 1,
+        }
+        Ok(())
+    }
+
     /// Adds the rows of a family between two keys, up to the first that cannot be read.
     fn rows_between(&self, family: &'static str, range: (Vec<u8>, Vec<u8>), out: &mut Rows<'_>) -> io::Result<Read> {
         let Ok(handle) = self.family(family) else { return Ok(Read::All) };
@@ -158,6 +170,7 @@ impl RocksStore {
         iterator.seek(range.0);
 
         let mut last = None;
+        let mut restored = None;
         while let Some((key, value)) = iterator.item() {
             let entry_key = EntryKey::parse(key).filter(|_| family == keys::LOG);
             match entry_key.zip(Pointer::parse(value)) {
@@ -169,7 +182,15 @@ impl RocksStore {
                 },
                 // Skip pointers into shared blob files. `rows_of_shared_blobs` copies those entries.
                 None if entry_key.is_some() && shared::Pointer::parse(value).is_some() => {}
-                None => out.add(family, key, value)?,
+                // A stripped entry gets parts with its bodies, in place of its pages.
+                None if restored.is_some() && split::entry_of_part(key) == restored => {}
+                None => match entry_key.filter(|_| !matches!(Head::parse(value), Ok(None))) {
+                    Some(stripped) => {
+                        restored = Some(stripped);
+                        self.add_restored(&stripped, value, out)?;
+                    }
+                    None => out.add(family, key, value)?,
+                },
             }
             last = Some(key.to_vec());
             iterator.next();

@@ -8,6 +8,7 @@ use warren_files::stats::READS;
 use warren_proto::ids::GroupId;
 use warren_proto::peer::{StoredMembership, StoredSnapshot};
 
+use super::bodies::Head;
 use super::index::{Index, Run};
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
 use super::pages::{self, PageReader};
@@ -48,7 +49,7 @@ impl RocksStore {
             misses.push(missing);
 
             // The batch that removed the key may be durable and its index not published yet: wait for that writer.
-            drop(self.writer.lock());
+            self.await_writes();
             match self.index(group) {
                 None => return Ok(T::default()),
                 // A miss is corruption if the index has not changed. A busy group has a new index at each attempt, so
@@ -205,18 +206,22 @@ impl RocksStore {
                 self.db.get_pinned_cf_opt(self.family(keys::LOG)?, key.encode(&mut [0; ENTRY_KEY + 8]), &options);
             let Some(value) = value.map_err(read_error)? else { return Ok(ReadAttempt::Missing(at)) };
 
-            let read = if pages::is_head(&value) {
+            let read_pages = |head| {
                 READS.add_bytes(value.len());
                 let mut fetch =
                     |number| Ok(self.read_page(&key, number, &options)?.inspect(|page| READS.add_bytes(page.len())));
-                PageReader::new(&value, &mut fetch)?.commands(positions)?.map(CommandsRead::Selected)
+                PageReader::new(head, &mut fetch)?.commands(positions)
+            };
+            let read = if pages::is_head(&value) {
+                read_pages(&value[..])?.map(CommandsRead::Selected)
+            } else if let Some(head) = Head::parse(&value)? {
+                let Some(commands) = read_pages(head.pages)? else { return Ok(ReadAttempt::Missing(at)) };
+                self.complete_commands(&head, positions, commands)?.map(CommandsRead::Selected)
             } else if let Some(pointer) = shared::Pointer::parse(&value) {
-                let Some(mut reader) = shared::Reader::open(&self.path, &key, pointer)? else {
-                    return Ok(ReadAttempt::Missing(at));
-                };
-                let commands = reader.commands(positions)?;
-                READS.add_bytes(reader.bytes_read);
-                Some(CommandsRead::Selected(commands))
+                shared::Reader::with(&self.path, &key, pointer, |reader| {
+                    reader.commands(positions).inspect(|_| READS.add_bytes(reader.bytes_read))
+                })?
+                .map(CommandsRead::Selected)
             } else {
                 self.load_entry(&key, &value)?
                     .inspect(|entry| READS.add_bytes(entry.data.len()))

@@ -7,15 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rocksdb::{DB, ReadOptions, WriteBatch, WriteOptions};
-use rustc_hash::FxHashMap;
-use warren_proto::ids::GroupId;
+use rustc_hash::{FxHashMap, FxHashSet};
+use warren_proto::batch::BodyKey;
+use warren_proto::ids::{GroupId, Reference};
 use warren_proto::peer::{StoredRuns, StoredSegment};
 
 use super::batch::stored_runs;
+use super::bodies::{self, BodyTable, Head, Owner, Place};
 use super::index::{self, Index, MAX_INDEX, Run};
 use super::keys::{self, EntryKey};
 use super::read::{group_ids, read_live, stored_snapshot};
-use super::shared::{self, Blob};
+use super::shared::{self, Blob, Catalog, Lengths};
 use super::state_blocks::BlockList;
 use super::values::{self, corrupt};
 use super::{Segment, family, read_error, split, write_error};
@@ -27,7 +29,59 @@ pub(super) struct Recovered {
     pub segments: BTreeMap<u32, Segment>,
     pub open: u32,
     /// The alive entries in shared blob files.
-    pub blobs: Vec<Blob>,
+    blobs: Vec<Blob>,
+    pub bodies: BodyTable,
+}
+
+/// What the keys of the segment that was open say, and a closed segment's lists would.
+#[derive(Default)]
+struct OpenLists {
+    blobs: Vec<Blob>,
+    bodies: bodies::List,
+}
+
+impl Recovered {
+    /// The alive records of the shared blob files.
+    pub fn catalog(&self) -> Catalog {
+        let mut catalog = Catalog::default();
+        self.blobs.iter().for_each(|blob| catalog.insert(*blob));
+        for (key, place) in self.bodies.bodies() {
+            if let Some(Place { segment, blob: Some(position) }) = place {
+                catalog.insert_body(segment, position, key.length.into());
+            }
+        }
+        catalog
+    }
+
+    /// The alive entries for which a blob file is missing or too short. Marks such bodies as damaged.
+    pub fn find_incomplete(&mut self, lengths: &Lengths) -> BTreeMap<GroupId, Vec<u64>> {
+        let mut incomplete: BTreeMap<GroupId, Vec<u64>> = BTreeMap::new();
+        for Blob { key, pointer } in &self.blobs {
+            if !lengths.covers(key.segment, pointer.position(), pointer.record_bytes()) {
+                incomplete.entry(key.group).or_default().push(key.index);
+            }
+        }
+
+        let is_whole = |key: BodyKey, Place { segment, blob }: Place| {
+            blob.is_none_or(|position| lengths.covers(segment, position, key.length.into()))
+        };
+        let lost = self.bodies.bodies().filter(|(key, place)| !place.is_some_and(|place| is_whole(*key, place)));
+        let lost: Vec<_> = lost.collect();
+        lost.iter().for_each(|(key, place)| self.bodies.mark_damaged(*key, *place));
+
+        let lost: FxHashSet<BodyKey> = lost.into_iter().map(|(key, _)| key).collect();
+        for (owner, references) in self.bodies.references(0..=u32::MAX).filter(|_| !lost.is_empty()) {
+            for (command, _) in references.filter(|(_, key)| lost.contains(key)) {
+                incomplete.entry(owner.group).or_default().push(command.index());
+            }
+        }
+
+        for indexes in incomplete.values_mut() {
+            indexes.sort_unstable();
+            indexes.dedup();
+        }
+        incomplete
+    }
 }
 
 pub(super) fn recover(db: &DB) -> Result<Recovered, StoreError> {
@@ -50,8 +104,8 @@ pub(super) fn recover(db: &DB) -> Result<Recovered, StoreError> {
         return Err(corrupt(format_args!("segment {closed} is closed, and {was_open} was open")));
     }
 
-    let mut open_blobs = Vec::new();
-    let scanned = scan_open(db, was_open, &mut segments, &mut groups, &mut open_blobs)?;
+    let mut lists = OpenLists::default();
+    let scanned = scan_open(db, was_open, &mut segments, &mut groups, &mut lists)?;
     for (group, index) in &mut groups {
         sort_and_check(*group, index)?;
     }
@@ -65,15 +119,56 @@ pub(super) fn recover(db: &DB) -> Result<Recovered, StoreError> {
     }
 
     let is_alive = |blob: &Blob| groups.get(&blob.key.group).is_some_and(|index| index.holds(&blob.key));
-    open_blobs.retain(is_alive);
-    let mut blobs = open_blobs.clone();
+    lists.blobs.retain(is_alive);
+    let mut blobs = lists.blobs.clone();
     for_each_blob(db, |blob| blobs.extend(is_alive(&blob).then_some(blob)))?;
 
+    let bodies = recover_bodies(db, &groups, &lists.bodies)?;
+    for place in bodies.bodies().filter_map(|(_, place)| place) {
+        segments.entry(place.segment).and_modify(|segment| segment.alive += 1);
+    }
+
+    // The lists of the scanned segment are written in the batch that closes it.
+    let meta = family(db, keys::META)?;
+    let mut batch = WriteBatch::default();
+    if !lists.blobs.is_empty() {
+        batch.put_cf(meta, keys::blob_list(was_open), shared::encode_list(&lists.blobs));
+    }
+    if let Some(list) = bodies::encode_list(&bodies, was_open, lists.bodies.places.iter().map(|(key, _)| *key)) {
+        batch.put_cf(meta, keys::body_list(was_open), list);
+    }
+
     let open = stored.map_or(1, |was_open| was_open + 1);
-    write_rows(db, scanned.then_some(was_open), open, &stale, &segments, &groups, &open_blobs)?;
+    write_rows(db, batch, scanned.then_some(was_open), open, &stale, &segments, &groups)?;
     segments.insert(open, Segment::default());
     let groups = groups.into_iter().map(|(group, index)| (group, Arc::new(index))).collect();
-    Ok(Recovered { groups, segments, open, blobs })
+    Ok(Recovered { groups, segments, open, blobs, bodies })
+}
+
+/// Counts the references of the alive entries, and finds their bodies.
+fn recover_bodies(db: &DB, groups: &FxHashMap<GroupId, Index>, open: &bodies::List) -> Result<BodyTable, StoreError> {
+    let is_alive = |owner: &Owner, at: u64| {
+        let index = groups.get(&owner.group).filter(|index| index.is_alive(at));
+        let run = index.and_then(|index| index.run_of(at));
+        run.is_some_and(|run| (run.segment, run.staged) == (owner.segment, owner.staged))
+    };
+
+    let mut table = BodyTable::default();
+    let mut places = Vec::new();
+    let mut add = |list: &bodies::List| {
+        places.extend_from_slice(&list.places);
+        for (owner, command, key) in list.references.iter().filter(|(owner, at, _)| is_alive(owner, at.index())) {
+            table.refer(*owner, *command, *key);
+        }
+    };
+    for_each_body_list(db, |list| add(&list))?;
+    add(open);
+
+    // The segments ascend, so a body that was copied forward, or freed and written again, ends at its newest place.
+    for (key, place) in places {
+        table.set_place(key, place);
+    }
+    Ok(table)
 }
 
 /// Refuses a layout that this binary does not know; marks a new database.
@@ -178,14 +273,14 @@ fn open_segment(db: &DB) -> Result<Option<u32>, StoreError> {
     value.map(|v| values::parse_open_segment(&v)).transpose()
 }
 
-/// Adds the entries of the segment that was open to the indexes, and its pointers into shared blob files to `blobs`.
-/// Returns whether it has any entry.
+/// Adds the entries of the segment that was open to the indexes, and fills its `lists`. Returns whether it has any
+/// entry or body.
 fn scan_open(
     db: &DB,
     open: u32,
     segments: &mut BTreeMap<u32, Segment>,
     groups: &mut FxHashMap<GroupId, Index>,
-    blobs: &mut Vec<Blob>,
+    lists: &mut OpenLists,
 ) -> Result<bool, StoreError> {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
@@ -201,6 +296,12 @@ fn scan_open(
         }
 
         count.entries += 1;
+        if let Some((_, body)) = keys::parse_body(key).filter(|(segment, _)| *segment == open) {
+            lists.bodies.places.push((body, bodies::parse_value(open, value)?));
+            iterator.next();
+            continue;
+        }
+
         let key = EntryKey::parse(key).ok_or_else(|| corrupt("an entry's key has the wrong length"))?;
         if value.first() != Some(&values::VERSION) {
             return Err(corrupt(format_args!("entry {} of group {} has an unknown version", key.index, key.group)));
@@ -215,7 +316,11 @@ fn scan_open(
 
         if let Some(pointer) = shared::Pointer::parse(value) {
             count.bytes += u64::from(pointer.length);
-            blobs.push(Blob { key, pointer });
+            lists.blobs.push(Blob { key, pointer });
+        }
+        for body in Head::parse(value)?.into_iter().flat_map(|head| head.bodies) {
+            let reference = (Owner { segment, group, staged }, Reference::new(at, body.position), body.key);
+            lists.bodies.references.push(reference);
         }
         if let Some(index) = groups.get_mut(&group) {
             let run = Run { first: at, last: at, term, segment, staged };
@@ -262,19 +367,18 @@ fn sort_and_check(group: GroupId, index: &mut Index) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Closes the scanned segment, opens the next and rewrites stale rows, in one batch. A stale row must not stay: its
+/// Closes the scanned segment, opens the next and rewrites stale rows, all in `batch`. A stale row must not stay: its
 /// snapshot may be received again, and the leftovers would then pass for part of the log.
 fn write_rows(
     db: &DB,
+    mut batch: WriteBatch,
     scanned: Option<u32>,
     open: u32,
     stale: &[(u32, GroupId)],
     segments: &BTreeMap<u32, Segment>,
     groups: &FxHashMap<GroupId, Index>,
-    open_blobs: &[Blob],
 ) -> Result<(), StoreError> {
     let meta = family(db, keys::META)?;
-    let mut batch = WriteBatch::default();
     batch.put_cf(meta, keys::OPEN_SEGMENT, values::open_segment(open));
     let row = |batch: &mut WriteBatch, segment: u32, group: GroupId| {
         let row = groups.get(&group).map(|index| stored_runs(index, None, segment)).unwrap_or_default();
@@ -290,9 +394,6 @@ fn write_rows(
         let count = segments.get(&segment).copied().unwrap_or_default();
         let value = values::message(&StoredSegment { entries: count.entries, bytes: count.bytes });
         batch.put_cf(meta, keys::segment(segment), value);
-        if !open_blobs.is_empty() {
-            batch.put_cf(meta, keys::blob_list(segment), shared::encode_list(open_blobs));
-        }
         let here = groups.iter().filter(|(_, index)| index.runs.iter().any(|r| r.segment == segment));
         here.for_each(|(group, _)| row(&mut batch, segment, *group));
     }
@@ -308,6 +409,14 @@ pub(super) fn for_each_blob(db: &DB, mut visit: impl FnMut(Blob)) -> Result<(), 
         let segment = keys::parse_blob_list(key).ok_or_else(|| corrupt("a blob list's key has the wrong length"))?;
         shared::parse_list(segment, value)?.into_iter().for_each(&mut visit);
         Ok(())
+    })
+}
+
+/// Visits the lists of bodies of closed segments, oldest first. Their bodies and references may have died since.
+pub(super) fn for_each_body_list(db: &DB, mut visit: impl FnMut(bodies::List)) -> Result<(), StoreError> {
+    for_each(db, keys::META, keys::ALL_BODY_LISTS, |key, value| {
+        let segment = keys::parse_body_list(key).ok_or_else(|| corrupt("a body list's key has the wrong length"))?;
+        bodies::parse_list(segment, value).map(&mut visit)
     })
 }
 

@@ -9,9 +9,11 @@ use bytes::{Buf, Bytes};
 use rocksdb::{DB, DBRecoveryMode};
 use rustc_hash::FxHashMap;
 use warren_files::File;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::{GroupId, MachineVersion};
 use warren_proto::peer::StoredSnapshot;
 
+use super::bodies::{self, Head, Place};
 use super::keys::{self, Chunk, ENTRY_KEY, EntryKey, GroupKey};
 use super::pages::{self, PageReader};
 use super::state_blocks::BlockList;
@@ -26,8 +28,8 @@ const ROW_HEADER: usize = 9;
 const MAX_KEY: usize = ENTRY_KEY + 12;
 
 enum Rows {
-    /// With the pointers of its blob lists.
-    Database(DB, FxHashMap<EntryKey, shared::Pointer>),
+    /// With the pointers of its blob lists, and the newest place of each shared body.
+    Database(DB, FxHashMap<EntryKey, shared::Pointer>, FxHashMap<BodyKey, Place>),
     /// With the offset and length of each value, by family and key.
     File(File, BTreeMap<(&'static str, Vec<u8>), (u64, usize)>),
 }
@@ -76,6 +78,7 @@ impl Salvage {
 
         // An iterator ends at a corrupt block. Seek ever further beyond the last key until one can be read again.
         let mut logs = BTreeMap::new();
+        let mut places = Vec::new();
         let family = super::family(&db, keys::LOG)?;
         let mut last = EntryKey { segment: 0, group: GroupId(0), index: 0, term: 0, staged: 0 };
         let mut starts = vec![Vec::new()];
@@ -83,8 +86,11 @@ impl Salvage {
             let mut rows = db.raw_iterator_cf(family);
             let before = last;
             rows.seek(&start);
-            while let Some(key) = rows.key() {
+            while let Some((key, value)) = rows.item() {
                 last = index_key(&mut logs, key).unwrap_or(last);
+                if let Some((segment, body)) = keys::parse_body(key) {
+                    places.extend(bodies::parse_value(segment, value).ok().map(|place| (body, place)));
+                }
                 rows.next();
             }
             if rows.status().is_ok() {
@@ -106,7 +112,10 @@ impl Salvage {
             pointers.insert(key, pointer);
         });
         corrupt += u64::from(listed.is_err());
-        Ok(Salvage { rows: Rows::Database(db, pointers), logs, corrupt })
+
+        corrupt += u64::from(recovery::for_each_body_list(&db, |list| places.extend(list.places)).is_err());
+        places.sort_by_key(|(_, place)| place.segment);
+        Ok(Salvage { rows: Rows::Database(db, pointers, places.into_iter().collect()), logs, corrupt })
     }
 
     /// Reads the keys of a quarantine file.
@@ -145,7 +154,7 @@ impl Salvage {
 
     /// Whether the group's member was deleted, so that its entries are only leftovers.
     pub fn is_deleted(&self, group: GroupId) -> bool {
-        let Rows::Database(db, _) = &self.rows else { return false };
+        let Rows::Database(db, ..) = &self.rows else { return false };
         let member = db.cf_handle(keys::META).map(|meta| db.get_cf(meta, keys::group(GroupKey::Member, group)));
         matches!(member, Some(Ok(None)))
     }
@@ -203,15 +212,22 @@ impl Salvage {
     pub fn entry(&self, group: GroupId, index: u64) -> Option<Entry> {
         let key = self.logs.get(&group)?.get(&index)?;
         let value = self.get(keys::LOG, key.encode(&mut [0; ENTRY_KEY + 8]));
-        if let Rows::Database(db, listed) = &self.rows
+        if let Rows::Database(db, listed, _) = &self.rows
             && let Some(pointer) = value.as_deref().map_or(listed.get(key).copied(), shared::Pointer::parse)
         {
             return shared::read_entry(db.path(), key, pointer).ok()?;
         }
 
         let mut value = value?;
+        let mut fetch = |number| Ok(self.get(keys::LOG, &split::part_key(key, number)));
+        if let Rows::Database(db, _, places) = &self.rows
+            && let Some(head) = Head::parse(&value).ok()?
+        {
+            let batch = PageReader::new(head.pages, &mut fetch).ok()?.batch().ok()??;
+            let read = |body| places.get(&body).map(|place| bodies::read_at(db, body, *place)).transpose();
+            return head.restore(key, batch, read).ok()?;
+        }
         if pages::is_head(&value) {
-            let mut fetch = |number| Ok(self.get(keys::LOG, &split::part_key(key, number)));
             let data = PageReader::new(&value, &mut fetch).ok()?.batch().ok()??;
             return Some(Entry { index, term: key.term, kind: EntryKind::Commands, data });
         }
@@ -234,7 +250,7 @@ impl Salvage {
 
     fn get(&self, family: &'static str, key: &[u8]) -> Option<Vec<u8>> {
         match &self.rows {
-            Rows::Database(db, _) => db.get_cf(db.cf_handle(family)?, key).ok()?,
+            Rows::Database(db, ..) => db.get_cf(db.cf_handle(family)?, key).ok()?,
             Rows::File(file, places) => {
                 let (offset, len) = *places.get(&(family, key.to_vec()))?;
                 let mut value = vec![0; len];

@@ -4,20 +4,23 @@
 //! Nothing here is stored. The driver [lists](crate::log_store::LogStore::retain) a group's live commands after each
 //! snapshot and at each start, and without a list all entries stay whole.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use warren_env::time::Instant;
-use warren_proto::ids::GroupId;
+use warren_proto::batch::{BodyKey, SharedBody};
+use warren_proto::ids::{GroupId, Reference};
 
+use super::bodies::{Head, Stripped};
 use super::index::{Index, Run};
 use super::keys::{ENTRY_KEY, EntryKey};
 use super::pages::{self, Layout, PageReader};
 use super::{RocksStore, ranges, shared, split};
 use crate::live_commands::{LiveCommands, prune};
-use crate::log_store::{Entry, EntryKind, StoreError};
+use crate::log_store::{Entry, EntryKind, LogStore as _, StoreError};
 
 /// Bytes that one round of upkeep reads to measure segments. It finishes a segment that it has begun.
 const MEASURE_ROUND: u64 = 64 << 20;
@@ -27,6 +30,10 @@ const REMEASURE_FRACTION: u64 = 8;
 const REMEASURE_AFTER: Duration = Duration::from_secs(600);
 /// No less than an entry takes in a table file beside its records, so that a fresh copy never looks sparse.
 const ENTRY_OVERHEAD: usize = 3 * ENTRY_KEY;
+/// An entry is written again if the shared bodies of its dead commands are this many times as large as the copy.
+const UNPIN_FACTOR: u64 = 8;
+/// An allowance for the part of a command that its machine does not list, such as a message's head.
+const COMMAND_OVERHEAD: u64 = 128;
 
 /// What is known of live commands.
 #[derive(Default)]
@@ -40,13 +47,55 @@ pub(super) struct Liveness {
 struct List {
     commands: LiveCommands,
     spread: Mutex<Spread>,
+    /// The segments in which this list has been searched for entries that pin bodies.
+    searched: Mutex<FxHashSet<u32>>,
 }
 
 /// The listed bytes of a group in each segment. Kept until its index changes, so that idle groups cost little.
 #[derive(Default)]
 struct Spread {
     index: Weak<Index>,
-    bytes: Vec<(u32, u64)>,
+    bytes: Vec<(u32, Listed)>,
+}
+
+/// The sizes of live commands, and of the shared bodies that their segment's entries refer to.
+#[derive(Clone, Copy)]
+struct Listed {
+    commands: u64,
+    referenced: u64,
+}
+
+impl List {
+    fn spread(&self, store: &RocksStore, group: GroupId, index: &Arc<Index>) -> Vec<(u32, Listed)> {
+        let mut spread = self.spread.lock();
+        if spread.index.as_ptr() != Arc::as_ptr(index) {
+            let mut commands: BTreeMap<u32, u64> = BTreeMap::new();
+            for run in &index.runs {
+                *commands.entry(run.segment).or_default() += self.commands.bytes_within(run.first, run.last);
+            }
+            let referenced = |segment| store.bodies.lock().referenced_bytes(segment, group);
+            let bytes =
+                commands.into_iter().map(|(at, commands)| (at, Listed { commands, referenced: referenced(at) }));
+            *spread = Spread { index: Arc::downgrade(index), bytes: bytes.collect() };
+        }
+        spread.bytes.clone()
+    }
+
+    /// The bytes that a pruned copy of the entry with these references would take, if it is worth writing.
+    fn cost_of_unpinning(&self, references: &[(Reference, BodyKey)]) -> Option<u64> {
+        let at = references.first()?.0.index();
+        let positions = Some(self.commands.positions(at)).filter(|positions| !positions.is_empty())?;
+        let bytes = |is_live: bool| -> u64 {
+            let found = |command: &Reference| positions.binary_search(&command.position()).is_ok();
+            references
+                .iter()
+                .filter(|(command, _)| found(command) == is_live)
+                .map(|(_, key)| u64::from(key.length))
+                .sum()
+        };
+        let own = self.commands.bytes_within(at, at).saturating_sub(bytes(true));
+        Some(own + COMMAND_OVERHEAD * positions.len() as u64).filter(|cost| bytes(false) > UNPIN_FACTOR * cost)
+    }
 }
 
 /// What a copy of a segment would take.
@@ -55,7 +104,7 @@ struct Estimate {
     /// The segment's alive entries and listed bytes when `whole_bytes` was computed.
     alive: u64,
     listed: u64,
-    /// The bytes of the entries that no list of live commands covers, which are copied whole.
+    /// The bytes of its bodies, and of the entries that no list of live commands covers. Both are copied whole.
     whole_bytes: u64,
     /// The measured size of the other entries without their dead commands.
     pruned: Option<Measurement>,
@@ -80,7 +129,8 @@ impl Liveness {
         if commands.is_empty() {
             return self.forget(group);
         }
-        self.lists.lock().insert(group, Arc::new(List { commands, spread: Mutex::default() }));
+        let list = List { commands, spread: Mutex::default(), searched: Mutex::default() };
+        self.lists.lock().insert(group, Arc::new(list));
     }
 
     pub fn forget(&self, group: GroupId) {
@@ -97,8 +147,10 @@ impl Liveness {
 pub(super) struct Survey<'a> {
     store: &'a RocksStore,
     lists: FxHashMap<GroupId, Arc<List>>,
-    /// By segment.
+    /// The sizes of the live commands, by segment.
     listed: FxHashMap<u32, u64>,
+    /// The same without the bytes that may be shared bodies, which take no room in those commands' entries.
+    unshared: FxHashMap<u32, u64>,
     /// Bytes that may still be read.
     budget: u64,
 }
@@ -108,25 +160,27 @@ impl<'a> Survey<'a> {
         let lists =
             if store.config.holds_messages { store.liveness.lists.lock().clone() } else { FxHashMap::default() };
         let mut listed = FxHashMap::default();
+        let mut unshared = FxHashMap::default();
         for (group, list) in &lists {
             let Some(index) = store.index(*group) else { continue };
-            let mut spread = list.spread.lock();
-            if spread.index.as_ptr() != Arc::as_ptr(&index) {
-                let bytes = index.runs.iter().map(|run| (run.segment, list.commands.bytes_within(run.first, run.last)));
-                *spread = Spread { index: Arc::downgrade(&index), bytes: bytes.collect() };
-            }
-            for (segment, bytes) in &spread.bytes {
-                *listed.entry(*segment).or_default() += bytes;
+            for (segment, Listed { commands, referenced }) in list.spread(store, *group, &index) {
+                *listed.entry(segment).or_default() += commands;
+                *unshared.entry(segment).or_default() += commands.saturating_sub(referenced);
             }
         }
 
         store.liveness.estimates.lock().retain(|segment, _| listed.contains_key(segment));
-        Survey { store, lists, listed, budget: MEASURE_ROUND }
+        Survey { store, lists, listed, unshared, budget: MEASURE_ROUND }
     }
 
-    /// A lower bound of a segment's live bytes.
+    /// The sizes of a segment's live commands, as far as they are listed.
     pub fn listed_bytes(&self, segment: u32) -> u64 {
         self.listed.get(&segment).copied().unwrap_or(0)
+    }
+
+    /// A lower bound of the bytes that those commands take in the segment.
+    pub fn least_bytes(&self, segment: u32) -> u64 {
+        self.unshared.get(&segment).copied().unwrap_or(0)
     }
 
     /// What a copy of a closed segment with so many alive entries would take. `None` if that is `limit` or more, or
@@ -145,7 +199,7 @@ impl<'a> Survey<'a> {
         }
 
         estimate.pruned.take_if(|measured| !measured.holds_for(listed));
-        if estimate.pruned.is_none() && estimate.whole_bytes + listed < limit && self.budget > 0 {
+        if estimate.pruned.is_none() && estimate.whole_bytes + self.least_bytes(segment) < limit && self.budget > 0 {
             estimate.pruned = Some(Measurement { bytes: self.measure(segment), listed, at: Instant::now() });
         }
 
@@ -174,20 +228,49 @@ impl<'a> Survey<'a> {
     }
 }
 
-fn stored_size(entry: &Entry) -> u64 {
-    (ENTRY_OVERHEAD + Layout::of(entry).map_or(entry.data.len(), |layout| layout.bytes())) as u64
+fn stored_size(Stripped { entry, bodies }: &Stripped) -> u64 {
+    let layout = if bodies.is_empty() { Layout::of(entry) } else { Some(Layout::of_stripped(entry)) };
+    (ENTRY_OVERHEAD + bodies.len() * SharedBody::BYTES + layout.map_or(entry.data.len(), |layout| layout.bytes()))
+        as u64
 }
 
 impl RocksStore {
-    /// Gives the entries of a run without their dead commands, each with the bytes read for it, while `take` says so.
-    /// Whoever writes them back must hold the writer's lock, so that the list and the index are those of the same
-    /// member.
+    /// The entries of the segments below `open` that *pin* bodies: they refer to them only by dead commands. Such an
+    /// entry is too small to make its segment sparse. Each is found once for each list of live commands.
+    pub(super) fn pinning_entries(&self, open: u32) -> Vec<(GroupId, u64)> {
+        let lists = self.liveness.lists.lock().clone();
+        let mut found = Vec::new();
+        for (group, list) in lists {
+            let Some(index) = self.index(group) else { continue };
+            for (segment, Listed { commands, referenced }) in list.spread(self, group, &index) {
+                // Where the live commands outweigh all references, they also outweigh the dead ones.
+                if segment >= open || commands >= referenced || !list.searched.lock().insert(segment) {
+                    continue;
+                }
+
+                let references = self.bodies.lock().references_of(segment, group);
+                for entry in references.chunk_by(|(a, _), (b, _)| a.index() == b.index()) {
+                    let at = entry[0].0.index();
+                    match (at <= index.floor).then(|| list.cost_of_unpinning(entry)).flatten() {
+                        Some(cost) if self.has_room_for(cost as usize, 0) => found.push((group, at)),
+                        Some(_) => drop(list.searched.lock().remove(&segment)),
+                        None => {}
+                    }
+                }
+            }
+        }
+        found
+    }
+
+    /// Gives the entries of a run without their dead commands and their shared bodies, each with the bytes read for it,
+    /// while `take` says so. Whoever writes them back must hold the writer's lock, so that the list and the index are
+    /// those of the same member.
     pub(super) fn scan_pruned(
         &self,
         group: GroupId,
         index: &Index,
         run: &Run,
-        mut take: impl FnMut(Entry, u64) -> bool,
+        mut take: impl FnMut(Stripped, u64) -> bool,
     ) -> Result<(), StoreError> {
         let list = self.liveness.lists.lock().get(&group).cloned();
         let list = list.filter(|_| self.config.holds_messages);
@@ -206,28 +289,42 @@ impl RocksStore {
         key: &EntryKey,
         value: &[u8],
         positions: &[u16],
-    ) -> Result<Option<(Entry, usize)>, StoreError> {
-        let pruned = |data| Entry { index: key.index, term: key.term, kind: EntryKind::Commands, data };
+    ) -> Result<Option<(Stripped, usize)>, StoreError> {
+        let pruned = |data, bodies| Stripped {
+            entry: Entry { index: key.index, term: key.term, kind: EntryKind::Commands, data },
+            bodies,
+        };
 
         // A record whose commands are all alive is read in one piece, below.
         if let Some(pointer) = shared::Pointer::parse(value)
             && (1..=usize::from(pointer.last_position)).contains(&positions.len())
         {
-            let Some(mut reader) = shared::Reader::open(&self.path, key, pointer)? else { return Ok(None) };
-            return Ok(Some((pruned(reader.batch_of(positions)?), reader.bytes_read)));
+            return shared::Reader::with(&self.path, key, pointer, |reader| {
+                Ok((pruned(reader.batch_of(positions)?, Vec::new()), reader.bytes_read))
+            });
         }
 
-        if positions.is_empty() || !pages::is_head(value) {
-            let Some(entry) = self.load_entry(key, value)? else { return Ok(None) };
-            let read = entry.data.len();
-            let data = prune(&entry.data, positions).unwrap_or(entry.data);
-            return Ok(Some((Entry { data, ..entry }, read)));
-        }
+        let Head { mut bodies, pages } = match Head::parse(value)? {
+            Some(head) => head,
+            None if pages::is_head(value) => Head { bodies: Vec::new(), pages: value },
+            None => {
+                let Some(entry) = self.load_entry(key, value)? else { return Ok(None) };
+                let read = entry.data.len();
+                let data = prune(&entry.data, positions).unwrap_or(entry.data);
+                return Ok(Some((Stripped { entry: Entry { data, ..entry }, bodies: Vec::new() }, read)));
+            }
+        };
 
         let options = split::uncached();
         let mut read = value.len();
         let mut fetch = |number| Ok(self.read_page(key, number, &options)?.inspect(|page| read += page.len()));
-        let data = PageReader::new(value, &mut fetch)?.batch_of(positions.iter().copied())?;
-        Ok(data.map(|data| (pruned(data), read)))
+        let reader = PageReader::new(pages, &mut fetch)?;
+        let data = if positions.is_empty() {
+            reader.batch()?
+        } else {
+            bodies.retain(|body| positions.binary_search(&body.position).is_ok());
+            reader.batch_of(positions.iter().copied())?
+        };
+        Ok(data.map(|data| (pruned(data, bodies), read)))
     }
 }

@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes};
 use rocksdb::{ReadOptions, WriteBatch};
 
 use super::blobs::{IN_BLOB, Pointer};
+use super::bodies::Head;
 use super::keys::{self, ENTRY_KEY, EntryKey};
 use super::pages::{self, Layout, PageReader};
 use super::values::{self, corrupt};
@@ -96,10 +97,14 @@ impl RocksStore {
         Ok(())
     }
 
-    /// The entry that has this key and value, wherever its data is. `None` if a part or a blob file is missing.
+    /// The entry that has this key and value, wherever its data is. `None` if a part or a blob file is missing,
+    /// or a body was freed.
     pub(super) fn load_entry(&self, key: &EntryKey, value: &[u8]) -> Result<Option<Entry>, StoreError> {
         if let Some(pointer) = shared::Pointer::parse(value) {
             return shared::read_entry(&self.path, key, pointer);
+        }
+        if let Some(head) = Head::parse(value)? {
+            return self.load_stripped(key, &head);
         }
 
         let (kind, data) = match (value, Pointer::parse(value)) {

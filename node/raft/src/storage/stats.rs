@@ -35,12 +35,12 @@ impl RocksStore {
         }
         let segments = self.counted_segments.load(Ordering::Relaxed);
         let catalog = self.shared.catalog.lock().memory_bytes();
-        let memory_bytes = tables + cache + self.liveness.memory_bytes() + catalog;
+        let memory_bytes = tables + cache + self.liveness.memory_bytes() + catalog + self.bodies.lock().memory_bytes();
         LogStoreStats { disk_bytes, memory_bytes, segments, wal_files, mem_tables }
     }
 
-    /// What a group has written to the open segment, what the table files with its alive entries hold of it, and its
-    /// alive records in the shared blob files of closed segments.
+    /// What a group has written to the open segment, what the table files with its alive entries hold of it, its
+    /// alive records in the shared blob files of closed segments, and its part of the shared bodies.
     pub(super) fn read_stored_bytes(&self, groups: &[GroupId]) -> Vec<u64> {
         // If a stalled write holds the lock, give up and leave out the bytes that are only in the write-ahead log.
         let (open, open_bytes) = match self.writer.try_lock_for(STORED_BYTES_WAIT) {
@@ -48,15 +48,19 @@ impl RocksStore {
             None => (u32::MAX, Default::default()),
         };
 
+        let stored_fraction = self.bodies.lock().stored_fraction();
         let in_files = |group: GroupId| {
             let segments = self.index(group)?.segments();
             let closed = segments.range(..open);
             let in_blobs: u64 = closed.map(|segment| self.shared.catalog.lock().bytes_of(*segment, group, 0)).sum();
+            let referenced = segments.iter().map(|segment| self.bodies.lock().referenced_bytes(*segment, group));
+            let in_bodies = (referenced.sum::<u64>() as f64 * stored_fraction) as u64;
 
             let bounds = |segment| [0, u64::MAX].map(|index| keys::entries_from(segment, group, index));
             let bounds: Vec<_> = segments.into_iter().map(bounds).collect();
             let ranges: Vec<_> = bounds.iter().map(|[from, to]| Range::new(from, to)).collect();
-            Some(in_blobs + self.db.get_approximate_sizes_cf(self.family(keys::LOG).ok()?, &ranges).iter().sum::<u64>())
+            let in_tables = self.db.get_approximate_sizes_cf(self.family(keys::LOG).ok()?, &ranges);
+            Some(in_blobs + in_bodies + in_tables.iter().sum::<u64>())
         };
         groups.iter().map(|group| open_bytes.get(group).unwrap_or(&0) + in_files(*group).unwrap_or(0)).collect()
     }

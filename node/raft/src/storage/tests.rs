@@ -3,11 +3,13 @@
 mod blob_files;
 mod corruption;
 mod huge;
+mod large_writes;
 mod paged;
 mod pruned;
 mod repair;
 mod segment_size;
 mod shared_blobs;
+mod shared_bodies;
 mod state_blocks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +35,7 @@ fn small() -> StoreConfig {
         background_jobs: 2,
         // Tests of shared blob files lower it.
         min_blob_bytes: usize::MAX,
+        blob_write_bytes: 256 << 10,
         blob_writers: 1,
         holds_messages: false,
         sync: true,

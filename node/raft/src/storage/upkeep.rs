@@ -1,14 +1,16 @@
 //! Periodic work off the hot path. It takes a segment through its stages: open, closed, flushed, settled in level 1,
 //! [copied forward](super::copy_forward) if it is sparse, and dropped once nothing in it is alive.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rocksdb::{CompactOptions, LiveFile, WriteBatch, properties};
 use warren_env::time::Instant;
 
+use super::index::Index;
 use super::keys::{self, GroupKey};
 use super::recovery::for_each;
-use super::{RocksStore, Segment, Writer, read_error, write_error};
+use super::{RocksStore, Segment, Writer, read_error, values, write_error};
 use crate::log_store::StoreError;
 
 /// An open segment smaller than this is left open however idle it is.
@@ -37,6 +39,7 @@ impl RocksStore {
         }
 
         let compacted = self.settle_segments()?;
+        self.unpin_bodies()?;
         let mut dropped = self.drop_dead()?;
         if self.copy_sparse()? {
             dropped |= self.drop_dead()?;
@@ -47,6 +50,7 @@ impl RocksStore {
 
         self.sweep()?;
         self.sweep_blobs()?;
+        self.bodies.lock().shrink();
         if idle {
             self.compact_small()?;
         }
@@ -55,9 +59,7 @@ impl RocksStore {
 
     /// Closes the open segment if it is overfull, or holds something and hardly grew since the last look.
     fn close_if_idle(&self) -> Result<bool, StoreError> {
-        let mut writer = self.writer.lock();
-        self.check_failed(&mut writer)?;
-
+        let mut writer = self.lock_writer()?;
         let (since, then) = writer.idle_mark;
         // Close an overfull segment at once. Otherwise a huge entry would stay in memory until the next write.
         let overfull = writer.unflushed >= writer.segment_limit(&self.config, &self.space).saturating_add(OVERFULL);
@@ -70,7 +72,9 @@ impl RocksStore {
         // last check.
         let busy = writer.unflushed < then || grown > IDLE_GROWTH;
         writer.idle_mark = (Instant::now(), writer.unflushed);
-        if !overfull && (busy || writer.unflushed < MIN_IDLE_CLOSE_BYTES) {
+        // A blob file that was a spare can be far longer than its records, and is shortened only when it closes.
+        let has_blob_file = self.has_new_formats() && self.shared.catalog.lock().has_file(writer.open, 0);
+        if !overfull && (busy || writer.unflushed < MIN_IDLE_CLOSE_BYTES && !has_blob_file) {
             return Ok(false);
         }
 
@@ -135,8 +139,7 @@ impl RocksStore {
 
     /// Forgets closed segments in which nothing is alive; their files go in [`sweep`](Self::sweep).
     fn drop_dead(&self) -> Result<bool, StoreError> {
-        let mut writer = self.writer.lock();
-        self.check_failed(&mut writer)?;
+        let mut writer = self.lock_writer()?;
         let dead: Vec<u32> = closed(&writer).filter(|(_, s)| s.settled && s.alive == 0).map(|(n, _)| n).collect();
         if dead.is_empty() {
             return Ok(false);
@@ -148,6 +151,7 @@ impl RocksStore {
         for number in &dead {
             batch.delete_cf(meta, keys::segment(*number));
             batch.delete_cf(meta, keys::blob_list(*number));
+            batch.delete_cf(meta, keys::body_list(*number));
             for_each(&self.db, keys::META, keys::runs_of_segment(*number), |key, _| {
                 batch.delete_cf(meta, key);
                 Ok(())
@@ -200,19 +204,26 @@ impl RocksStore {
 
     /// Deletes the blob files of closed segments that hold no alive entry, whatever the table files hold.
     fn sweep_blobs(&self) -> Result<(), StoreError> {
-        // Read `open` under the writer's lock. Indexes are published under that lock, so they then list every entry of
-        // the earlier segments.
-        let mut writer = self.writer.lock();
-        self.check_failed(&mut writer)?;
-        let open = writer.open;
-        let dead = self.shared.catalog.lock().take_dead(open);
+        // Under the writer's lock, the indexes list every entry of the closed segments.
+        let mut writer = self.lock_writer()?;
+        let retired = self.shared.take_retired(writer.open);
+        let of_streams = self.blobs.select_files(|segment, group| {
+            let holds = |index: Arc<Index>| index.runs.iter().any(|run| run.segment == segment);
+            segment < writer.open && !self.index(group).is_some_and(holds)
+        });
+
+        // Recovery cuts off a corrupt last batch, and then needs the files which that batch had freed. So another batch
+        // must be durable first. This one changes nothing.
+        if !retired.dead.is_empty() || !of_streams.is_empty() {
+            let mut batch = WriteBatch::default();
+            batch.put_cf(self.family(keys::META)?, keys::OPEN_SEGMENT, values::open_segment(writer.open));
+            self.commit(&mut writer, batch)?;
+        }
         drop(writer);
 
-        self.shared.delete(dead);
-        self.shared.await_deletions().map_err(|error| StoreError::Write(error.to_string()))?;
-        self.blobs.sweep(|segment, group| {
-            segment < open && self.index(group).is_none_or(|index| index.runs.iter().all(|run| run.segment != segment))
-        })
+        self.shared.recycler.submit(retired, self.spare_budget());
+        self.shared.recycler.await_idle().map_err(|error| StoreError::Write(error.to_string()))?;
+        self.blobs.delete(of_streams)
     }
 
     pub(super) fn log_files(&self) -> Result<Vec<LiveFile>, StoreError> {
@@ -224,11 +235,7 @@ impl RocksStore {
     /// Deletes the tombstones of releases before 0.6. No release depends on them, so the scan needs no lock.
     pub(super) fn forget_tombstones(&self) -> Result<(), StoreError> {
         let meta = self.family(keys::META)?;
-        let commit = |batch: WriteBatch| {
-            let mut writer = self.writer.lock();
-            self.check_failed(&mut writer)?;
-            self.commit(&mut writer, batch)
-        };
+        let commit = |batch: WriteBatch| self.commit(&mut *self.lock_writer()?, batch);
 
         let mut batch = WriteBatch::default();
         let range = ([GroupKey::Tombstone as u8], [GroupKey::Tombstone as u8 + 1]);

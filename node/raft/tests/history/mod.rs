@@ -6,13 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use warren_proto::batch::BatchBuilder;
+use warren_proto::batch::{BatchBuilder, MIN_SHARED_BYTES};
 use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 use warren_raft::log_store::{
     Entry, EntryKind, GroupRecord, HardState, LogStore, Member, MemberRole, Membership, SnapshotMeta, StoreError, Write,
 };
 use warren_raft::split_state::{SplitState, StateBlock};
-use warren_raft::storage::{RocksStore, StoreConfig};
+use warren_raft::storage::{Database, RocksStore, StoreConfig};
 
 /// A state is made of stretches of this many equal bytes.
 const STRETCH: usize = 50;
@@ -30,10 +30,11 @@ pub fn try_open(dir: &Path) -> Result<RocksStore, StoreError> {
         block_cache: 1 << 20,
         idle_close: Duration::ZERO,
         min_blob_bytes: 400,
+        blob_write_bytes: 1600,
         blob_writers: 2,
         ..StoreConfig::queues()
     };
-    RocksStore::open(dir, config)
+    RocksStore::open(dir, config).inspect(|store| store.allow_new_formats(Box::new(|| true)))
 }
 
 /// A small generator.
@@ -87,8 +88,15 @@ fn membership(index: u64) -> Membership {
 fn entry(index: u64, term: u64, size: u64) -> Entry {
     let mut data = format!("{index}.{term}.").into_bytes();
     data.resize(data.len() + size as usize, index as u8);
+    // Some entries end with one of a few bodies, which come and go as the groups drop their entries.
+    let body = index.is_multiple_of(6).then_some(index % 31);
+    data.extend(body.iter().flat_map(|id| [*id as u8; MIN_SHARED_BYTES]));
+
     let mut batch = BatchBuilder::new(MachineVersion(1));
     batch.push(MachineVersion(1), |out| out.extend_from_slice(&data)).unwrap();
+    if let Some(id) = body {
+        batch.share_body(id, MIN_SHARED_BYTES);
+    }
     Entry { index, term, kind: EntryKind::Commands, data: batch.finish(0) }
 }
 

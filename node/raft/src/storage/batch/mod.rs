@@ -1,23 +1,28 @@
 //! Turns one call of the driver into one RocksDB batch. It changes copies of the groups' indexes, which readers see
 //! only once the batch is durable.
 
+mod bodies;
 mod snapshot;
 
 use std::collections::hash_map::Entry as Slot;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, WriteBatch};
 use rustc_hash::{FxHashMap, FxHashSet};
+use warren_proto::batch::{self, SharedBody};
 use warren_proto::ids::GroupId;
 use warren_proto::peer::{StoredGroup, StoredRun, StoredRuns, StoredSegment};
 
 use super::blobs::Pointers;
+use super::bodies::{BodyTable, Head, encode_list};
+use super::commit::Filled;
 use super::index::{self, Index, Run, Staging};
 use super::keys::{self, ENTRY_KEY, EntryKey, GroupKey};
 use super::pages::Layout;
 use super::split::Parts;
-use super::{RocksStore, Segment, Writer, shared, split, values};
+use super::{RocksStore, Segment, Writer, fail, shared, split, values};
 use crate::log_store::{Entry, GroupRecord, StoreError, Write};
 use crate::split_state::SplitState;
 
@@ -33,8 +38,11 @@ pub(super) struct Batch<'a> {
     meta: &'a ColumnFamily,
     snap: &'a ColumnFamily,
     shared: &'a shared::SharedBlobs,
+    bodies: &'a Mutex<BodyTable>,
+    /// Read once, so that the whole batch is of one kind.
+    has_new_formats: bool,
     /// Changed indexes; `None` = the group is deleted.
-    pub changed: FxHashMap<GroupId, Option<Index>>,
+    changed: FxHashMap<GroupId, Option<Index>>,
     /// The rows that [`finish`](Self::finish) has to rewrite, by segment and group.
     rows: FxHashSet<(u32, GroupId)>,
     /// A scratch buffer for encoding values.
@@ -49,43 +57,14 @@ pub(super) struct Batch<'a> {
 
 impl RocksStore {
     pub(super) fn write_all(&self, writes: &[Write]) -> Result<(), StoreError> {
-        self.in_batch(|store, batch| {
-            let in_blobs = store.blobs.write(batch.writer.open, writes, store.config.sync)?;
-            let is_inline = |group, entry: &Entry| !in_blobs.contains_key(&(group, entry.index, entry.term));
-            let inline = writes.iter().filter_map(|write| match write {
-                Write::Append(group, entries) => Some(entries.iter().filter(move |entry| is_inline(*group, entry))),
-                _ => None,
-            });
-            batch.prepare(store, inline.flatten());
-            batch.in_blobs = in_blobs;
+        self.in_batch(|store, batch| batch.apply(store, writes))
+    }
 
-            writes.iter().try_for_each(|write| match write {
-                Write::Create(record) => batch.create(store, record),
-                Write::Append(group, entries) => batch.append(store, *group, entries),
-                Write::HardState(group, state) => {
-                    batch.check_exists(store, *group)?;
-                    batch.put_meta(GroupKey::HardState, *group, &values::hard_state(state));
-                    Ok(())
-                }
-                Write::Membership(group, membership) => {
-                    batch.check_exists(store, *group)?;
-                    let value = values::message(&values::membership(membership));
-                    batch.put_meta(GroupKey::Membership, *group, &value);
-                    Ok(())
-                }
-                Write::Snapshot(group, meta, state) => batch.snapshot(store, *group, meta, &state.clone().into()),
-                Write::SplitSnapshot(group, meta, state) if store.config.holds_messages => {
-                    batch.snapshot(store, *group, meta, state)
-                }
-                Write::SplitSnapshot(group, meta, state) => {
-                    batch.snapshot(store, *group, meta, &state.to_bytes().into())
-                }
-                Write::Install(group, meta, state, held) => {
-                    batch.install(store, *group, meta, &state.clone().into(), *held)
-                }
-                Write::Delete(group) => batch.delete(store, *group),
-            })
-        })
+    /// Does the [first half](super::commit) of a write, while an earlier batch may still be syncing.
+    pub(super) fn begin_all(&self, writes: &[Write]) -> Result<(), StoreError> {
+        let mut writer = self.writer.lock();
+        self.check_failed(&mut writer)?;
+        self.fill(&mut writer, |store, batch| batch.apply(store, writes))
     }
 
     pub(super) fn stage_entries(&self, group: GroupId, snapshot: u64, entries: &[Entry]) -> Result<(), StoreError> {
@@ -95,46 +74,46 @@ impl RocksStore {
         })
     }
 
-    /// Closes the open segment if it is full, then fills, writes and publishes a batch.
+    /// Fills, writes and publishes a batch, with nothing else under way.
     pub(super) fn in_batch(
         &self,
         fill: impl FnOnce(&RocksStore, &mut Batch<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let mut writer = self.writer.lock();
-        self.check_failed(&mut writer)?;
+        let mut writer = self.lock_writer()?;
+        self.fill(&mut writer, fill)?;
+        self.settle(&mut writer)
+    }
 
-        // Blob files that earlier batches freed are deleted only once this batch is durable. Recovery cuts off a
-        // corrupt last batch, and then needs the files that this last batch had freed.
-        let dead_blobs = self.shared.catalog.lock().take_dead(writer.open);
-
+    /// Closes the open segment if it is full, then fills a batch and leaves it unsynced.
+    fn fill(
+        &self,
+        writer: &mut Writer,
+        fill: impl FnOnce(&RocksStore, &mut Batch<'_>) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let retired = self.shared.take_retired(writer.open);
         let full = writer.unflushed >= writer.segment_limit(&self.config, &self.space);
         if full {
-            // Flush the memtables at the segment boundary, so that each table file holds exactly one segment.
-            self.flush(&mut writer, false)?;
+            self.flush(writer, false)?;
         }
 
-        let mut batch = self.batch(&mut writer)?;
+        let mut batch = self.batch(writer)?;
         if full {
             batch.close_segment(self);
         }
         let filled = fill(self, &mut batch).and_then(|()| batch.finish(self));
-        let Batch { batch, changed, parts, appends, .. } = match filled {
-            Ok(()) => batch,
-            Err(error) => {
-                let why = error.to_string();
-                writer.failed = Some(why);
-                return Err(error);
-            }
-        };
+        let Batch { batch, changed, parts, appends, has_new_formats, .. } = batch;
+        filled.inspect_err(|error| writer.failed = Some(error.to_string()))?;
 
-        // Write the blob files and the parts of split entries first, so that they are durable before the batch that
-        // points to them.
-        self.write_shared(&mut writer, appends)?;
-        parts.iter().try_for_each(|(key, data)| self.write_parts(&mut writer, key, data))?;
-        self.commit(&mut writer, batch)?;
-        self.publish(changed);
-        self.shared.delete(dead_blobs);
-        Ok(())
+        let files = self.shared.write(writer.open, appends, has_new_formats);
+        let files = files.map_err(|error| fail(writer, format!("{}: blob file: {error}", self.path.display())))?;
+        // Counting these bytes towards the segment's size also bounds the blob files, which end with their segment.
+        writer.unflushed += files.bytes as usize;
+        self.space.take(files.bytes);
+
+        // The parts of split entries must be durable before the batch that points to them.
+        parts.iter().try_for_each(|(key, data)| self.write_parts(writer, key, data))?;
+        let changed = changed.into_iter().map(|(group, index)| (group, index.map(Arc::new))).collect();
+        self.enqueue(writer, Filled { files, batch, changed, retired })
     }
 
     pub(super) fn batch<'a>(&'a self, writer: &'a mut Writer) -> Result<Batch<'a>, StoreError> {
@@ -145,6 +124,8 @@ impl RocksStore {
             meta: self.family(keys::META)?,
             snap: self.family(keys::SNAP)?,
             shared: &self.shared,
+            bodies: &self.bodies,
+            has_new_formats: self.has_new_formats(),
             changed: FxHashMap::default(),
             rows: FxHashSet::default(),
             value: Vec::new(),
@@ -153,33 +134,77 @@ impl RocksStore {
             appends: Vec::new(),
         })
     }
-
-    /// Lets readers see changed indexes.
-    pub(super) fn publish(&self, changed: FxHashMap<GroupId, Option<Index>>) {
-        let mut groups = self.groups.write();
-        for (group, index) in changed {
-            match index {
-                Some(index) => drop(groups.insert(group, Arc::new(index))),
-                None => drop(groups.remove(&group)),
-            }
-        }
-    }
 }
 
 impl Batch<'_> {
-    /// Opens shared blob files if these entries are worth it, and reserves memory for the others.
-    pub fn prepare<'e>(&mut self, store: &RocksStore, entries: impl Iterator<Item = &'e Entry> + Clone) {
-        if store.config.holds_messages && self.appends.is_empty() {
-            self.appends = store.shared.begin(self.writer.open, entries.clone());
+    fn apply(&mut self, store: &RocksStore, writes: &[Write]) -> Result<(), StoreError> {
+        let in_blobs = store.blobs.write(self.writer.open, writes, store.config.sync)?;
+        let is_inline = |group, entry: &Entry| !in_blobs.contains_key(&(group, entry.index, entry.term));
+        let inline = writes.iter().filter_map(|write| match write {
+            Write::Append(group, entries) => Some(entries.iter().filter(move |entry| is_inline(*group, entry))),
+            _ => None,
+        });
+        self.prepare(store, inline.flatten());
+        self.in_blobs = in_blobs;
+
+        writes.iter().try_for_each(|write| match write {
+            Write::Create(record) => self.create(store, record),
+            Write::Append(group, entries) => self.append(store, *group, entries),
+            Write::HardState(group, state) => {
+                self.check_exists(store, *group)?;
+                self.put_meta(GroupKey::HardState, *group, &values::hard_state(state));
+                Ok(())
+            }
+            Write::Membership(group, membership) => {
+                self.check_exists(store, *group)?;
+                let value = values::message(&values::membership(membership));
+                self.put_meta(GroupKey::Membership, *group, &value);
+                Ok(())
+            }
+            Write::Snapshot(group, meta, state) => self.snapshot(store, *group, meta, &state.clone().into()),
+            Write::SplitSnapshot(group, meta, state) if store.config.holds_messages => {
+                self.snapshot(store, *group, meta, state)
+            }
+            Write::SplitSnapshot(group, meta, state) => self.snapshot(store, *group, meta, &state.to_bytes().into()),
+            Write::Install(group, meta, state, held) => self.install(store, *group, meta, &state.clone().into(), *held),
+            Write::Delete(group) => self.delete(store, *group),
+        })
+    }
+
+    /// Opens shared blob files if these entries and their new bodies are worth it, and reserves memory for the rest.
+    pub fn prepare<'e>(&mut self, store: &RocksStore, entries: impl Iterator<Item = &'e Entry>) {
+        let mut accepted = Vec::new();
+        let mut bodies = FxHashSet::default();
+        let mut inline_bytes = 0;
+        for entry in entries {
+            let shared = self.shared_bodies(entry);
+            bodies.extend(shared.iter().map(|(body, _)| body.key));
+            let bytes = entry.data.len() - shared.iter().map(|(_, place)| place.len()).sum::<usize>();
+
+            // Leave room for a hard state with each entry.
+            inline_bytes += 3 * ENTRY_KEY;
+            if store.config.holds_messages && shared.is_empty() && store.shared.accepts(entry) {
+                accepted.push(bytes);
+            } else if !store.splits(entry) {
+                inline_bytes += bytes;
+            }
         }
 
-        // Allocate the batch at its full size, because growing it would briefly hold the entries twice. Leave room for
-        // a hard state with each entry.
+        let bodies = self.new_body_sizes(bodies);
+        self.open_blob_files(&accepted, &bodies);
+        if self.appends.is_empty() {
+            inline_bytes += accepted.iter().chain(&bodies).filter(|bytes| **bytes <= split::THRESHOLD).sum::<usize>();
+        }
+        // Allocate the batch at its full size, because growing it would briefly hold the entries twice.
         if self.batch.is_empty() {
-            let is_shared = |entry: &Entry| !self.appends.is_empty() && store.shared.accepts(entry);
-            let inline = entries.filter(|entry| !store.splits(entry) && !is_shared(entry));
-            let bytes: usize = inline.map(|entry| entry.data.len() + 3 * ENTRY_KEY).sum();
-            self.batch = WriteBatch::with_capacity_bytes(bytes + bytes / 8);
+            self.batch = WriteBatch::with_capacity_bytes(inline_bytes + inline_bytes / 8);
+        }
+    }
+
+    /// Opens shared blob files for entries and bodies of these sizes, unless the batch has some already.
+    pub fn open_blob_files(&mut self, entries: &[usize], bodies: &[usize]) {
+        if self.appends.is_empty() {
+            self.appends = self.shared.begin(self.writer.open, entries, bodies);
         }
     }
 
@@ -187,7 +212,7 @@ impl Batch<'_> {
     pub fn index(&mut self, store: &RocksStore, group: GroupId) -> Result<&mut Index, StoreError> {
         let slot = match self.changed.entry(group) {
             Slot::Occupied(slot) => slot.into_mut(),
-            Slot::Vacant(slot) => slot.insert(store.index(group).map(|i| Index::clone(&i))),
+            Slot::Vacant(slot) => slot.insert(self.writer.index(store, group).map(|i| Index::clone(&i))),
         };
         slot.as_mut().ok_or_else(|| StoreError::Write(format!("group {group} does not exist here")))
     }
@@ -196,7 +221,7 @@ impl Batch<'_> {
     fn check_exists(&self, store: &RocksStore, group: GroupId) -> Result<(), StoreError> {
         let exists = match self.changed.get(&group) {
             Some(index) => index.is_some(),
-            None => store.groups.read().contains_key(&group),
+            None => self.writer.index(store, group).is_some(),
         };
         if exists { Ok(()) } else { Err(StoreError::Write(format!("group {group} does not exist here"))) }
     }
@@ -208,16 +233,46 @@ impl Batch<'_> {
     /// Writes an entry into the open segment, in the cheapest form that is allowed. The caller adds the returned run to
     /// the group's index.
     pub fn put_entry(&mut self, store: &RocksStore, group: GroupId, entry: &Entry, staged: u64) -> Run {
+        let shared = self.shared_bodies(entry);
+        let Some(whole) = (!shared.is_empty()).then(|| batch::Batch::parse(entry.data.clone()).ok()).flatten() else {
+            return self.put_stripped(store, group, entry, &[], staged);
+        };
+
+        let stripped = Entry { data: whole.without_shared_bodies(), ..*entry };
+        let bodies: Vec<SharedBody> = shared.iter().map(|(body, _)| *body).collect();
+        let run = self.put_stripped(store, group, &stripped, &bodies, staged);
+        for (body, place) in shared {
+            if !self.bodies.lock().is_intact(body.key) {
+                self.put_body(body.key, entry.data.slice(place));
+            }
+        }
+        run
+    }
+
+    /// Like [`put_entry`](Self::put_entry), for an entry whose data lacks `bodies`. It only refers to them.
+    pub fn put_stripped(
+        &mut self,
+        store: &RocksStore,
+        group: GroupId,
+        entry: &Entry,
+        bodies: &[SharedBody],
+        staged: u64,
+    ) -> Run {
         let segment = self.writer.open;
+        let run = Run { first: entry.index, last: entry.index, term: entry.term, segment, staged };
         let key = EntryKey { segment, group, index: entry.index, term: entry.term, staged };
 
         self.value.clear();
-        let mut pages = None;
-        if let Some(pointer) = self.in_blobs.get(&(group, entry.index, entry.term)) {
+        let mut pages: Option<Layout> = None;
+        if !bodies.is_empty() {
+            self.refer(group, &run, bodies);
+            Head::put_table(bodies, &mut self.value);
+            pages.insert(Layout::of_stripped(entry)).put_head(&mut self.value);
+        } else if let Some(pointer) = self.in_blobs.get(&(group, entry.index, entry.term)) {
             pointer.encode(entry, &mut self.value);
             // Counting these bytes towards the segment's size also bounds the blob file, which ends with its segment.
             self.writer.unflushed += entry.data.len();
-        } else if let Some(pointer) = store.shared.place(&mut self.appends, key, entry) {
+        } else if let Some(pointer) = store.shared.place(&mut self.appends, key, entry, self.has_new_formats) {
             pointer.encode(&mut self.value);
         } else if let Some(layout) = self.layout(store, group, entry) {
             layout.put_head(&mut self.value);
@@ -238,17 +293,22 @@ impl Batch<'_> {
             _ => {}
         }
 
-        let count = self.writer.segments.entry(segment).or_default();
+        *self.writer.open_bytes.entry(group).or_default() += bytes;
+        self.count_written(bytes);
+        run
+    }
+
+    /// Counts an entry or a body of the open segment, whose value has just been added to the batch.
+    fn count_written(&mut self, bytes: u64) {
+        let count = self.writer.segments.entry(self.writer.open).or_default();
         count.entries += 1;
         count.alive += 1;
         count.bytes += bytes;
-        *self.writer.open_bytes.entry(group).or_default() += bytes;
 
         if self.value.len() > CHUNK {
             // Free a large buffer now, before the memtable makes another copy of the value.
             self.value = Vec::new();
         }
-        Run { first: entry.index, last: entry.index, term: entry.term, segment, staged }
     }
 
     /// An entry's pages, if it is to have any. A group that wants blobs stores what it applies, and reads no command
@@ -276,6 +336,7 @@ impl Batch<'_> {
         for range in dead {
             count += range.end() - range.start() + 1;
             self.shared.catalog.lock().remove(group, run, &range);
+            self.release_bodies(group, run, &range);
             if open {
                 for index in range {
                     let key = EntryKey { segment: run.segment, group, index, term: run.term, staged: run.staged };
@@ -287,9 +348,12 @@ impl Batch<'_> {
                 }
             }
         }
+        self.count_dead(run.segment, count);
+    }
 
+    fn count_dead(&mut self, segment: u32, count: u64) {
         self.writer.died += count;
-        if let Some(segment) = self.writer.segments.get_mut(&run.segment) {
+        if let Some(segment) = self.writer.segments.get_mut(&segment) {
             segment.alive = segment.alive.saturating_sub(count);
         }
     }
@@ -407,12 +471,16 @@ impl Batch<'_> {
         let value = values::message(&StoredSegment { entries: count.entries, bytes: count.bytes });
         self.batch.put_cf(self.meta, keys::segment(closed), value);
         self.batch.put_cf(self.meta, keys::OPEN_SEGMENT, values::open_segment(closed + 1));
-        if let blobs @ [_, ..] = self.shared.catalog.lock().close(closed) {
-            self.batch.put_cf(self.meta, keys::blob_list(closed), shared::encode_list(blobs));
+        let blobs = self.shared.catalog.lock().close(closed);
+        if !blobs.is_empty() {
+            self.batch.put_cf(self.meta, keys::blob_list(closed), shared::encode_list(&blobs));
+        }
+        if let Some(list) = encode_list(&self.bodies.lock(), closed, std::mem::take(&mut self.writer.open_bodies)) {
+            self.batch.put_cf(self.meta, keys::body_list(closed), list);
         }
 
         for group in groups {
-            if store.index(group).is_some() || self.changed.contains_key(&group) {
+            if self.writer.index(store, group).is_some() || self.changed.contains_key(&group) {
                 self.rows.insert((closed, group));
             }
         }
@@ -426,7 +494,7 @@ impl Batch<'_> {
             let index = match self.changed.get(&group) {
                 Some(changed) => changed.as_ref(),
                 None => {
-                    published = store.index(group);
+                    published = self.writer.index(store, group);
                     published.as_deref()
                 }
             };

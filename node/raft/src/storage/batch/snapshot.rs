@@ -224,7 +224,7 @@ impl Batch<'_> {
         snapshot: u64,
         entries: &[Entry],
     ) -> Result<(), StoreError> {
-        let Some(index) = store.index(group) else {
+        let Some(index) = self.writer.index(store, group) else {
             // The group was deleted while this piece of the transfer was queued.
             return Ok(());
         };

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use bytes::{Buf, BufMut};
 use warren_proto::ids::GroupId;
 
-use super::Pointer;
+use super::{Pointer, Position};
 use crate::log_store::StoreError;
 use crate::storage::index::Run;
 use crate::storage::keys::EntryKey;
@@ -27,9 +27,9 @@ impl Blob {
     /// The length of the encoded form.
     const BYTES: usize = 4 * size_of::<u64>() + Pointer::BYTES;
 
-    /// Unique among a segment's alive entries. In this order, the entries of a run are adjacent.
-    fn order(&self) -> (GroupId, u64, u64) {
-        (self.key.group, self.key.staged, self.key.index)
+    /// Unique among a group's alive entries in a segment. In this order, the entries of a run are adjacent.
+    fn order(&self) -> (u64, u64) {
+        (self.key.staged, self.key.index)
     }
 }
 
@@ -63,14 +63,26 @@ pub fn parse_list(segment: u32, value: &[u8]) -> Result<Vec<Blob>, StoreError> {
 struct Files {
     /// By stripe.
     lengths: BTreeMap<u8, u64>,
-    /// Sorted by [`Blob::order`].
-    alive: Vec<Blob>,
+    /// The alive entries. No list is empty, and each is sorted by [`Blob::order`].
+    entries: BTreeMap<GroupId, Vec<Blob>>,
+    /// The number of alive bodies. The table of bodies knows where they are.
+    bodies: u64,
+}
+
+impl Files {
+    fn has_alive(&self) -> bool {
+        !self.entries.is_empty() || self.bodies > 0
+    }
 }
 
 /// The shared blob files of all segments. While a batch is being filled, it is ahead of the disk.
 #[derive(Default)]
 pub struct Catalog {
     segments: BTreeMap<u32, Files>,
+    /// The number of alive entries in all segments.
+    entry_records: usize,
+    /// The segments that have closed since the last [`Catalog::take_closed`].
+    closed: Vec<u32>,
     /// Set when a segment closes or loses its last record, so that other writes need not look at every segment.
     may_have_dead: bool,
     /// The open segment at the last [`Catalog::take_dead`]. The files of earlier segments may have been deleted.
@@ -86,30 +98,70 @@ impl Catalog {
         *length
     }
 
+    pub fn has_file(&self, segment: u32, stripe: u8) -> bool {
+        self.segments.get(&segment).is_some_and(|files| files.lengths.contains_key(&stripe))
+    }
+
+    pub fn has_alive(&self, segment: u32) -> bool {
+        self.segments.get(&segment).is_some_and(Files::has_alive)
+    }
+
+    pub fn entry_records(&self) -> usize {
+        self.entry_records
+    }
+
     pub fn insert(&mut self, blob: Blob) {
         let Blob { key, pointer } = blob;
         self.add_file(key.segment, pointer.stripe, pointer.offset.saturating_add(pointer.record_bytes()));
 
-        let alive = &mut self.segments.entry(key.segment).or_default().alive;
+        let alive = self.segments.entry(key.segment).or_default().entries.entry(key.group).or_default();
         alive.insert(alive.partition_point(|other| other.order() < blob.order()), blob);
+        self.entry_records += 1;
     }
 
     /// Forgets the records of these entries of a run, as far as they have any.
     pub fn remove(&mut self, group: GroupId, run: &Run, dead: &RangeInclusive<u64>) {
         debug_assert!(dead.start() <= dead.end(), "the range of dead entries is inverted");
-        let Some(Files { alive, .. }) = self.segments.get_mut(&run.segment) else { return };
-        let start = alive.partition_point(|blob| blob.order() < (group, run.staged, *dead.start()));
-        let count = alive[start..].partition_point(|blob| blob.order() <= (group, run.staged, *dead.end()));
+        let Some(files) = self.segments.get_mut(&run.segment) else { return };
+        let Some(alive) = files.entries.get_mut(&group) else { return };
+        let start = alive.partition_point(|blob| blob.order() < (run.staged, *dead.start()));
+        let count = alive[start..].partition_point(|blob| blob.order() <= (run.staged, *dead.end()));
         alive.drain(start..start + count);
-        self.may_have_dead |= alive.is_empty();
+
+        self.entry_records -= count;
+        if alive.is_empty() {
+            files.entries.remove(&group);
+        }
+        self.may_have_dead |= !files.has_alive();
     }
 
-    /// Notes that a segment takes no more records, and returns the alive ones.
-    pub fn close(&mut self, segment: u32) -> &[Blob] {
-        let Some(files) = self.segments.get_mut(&segment) else { return &[] };
+    pub fn insert_body(&mut self, segment: u32, position: Position, bytes: u64) {
+        self.add_file(segment, position.stripe, position.offset.saturating_add(bytes));
+        self.segments.entry(segment).or_default().bodies += 1;
+    }
+
+    pub fn remove_body(&mut self, segment: u32) {
+        let files = self.segments.get_mut(&segment).expect("a segment with an alive body is listed");
+        files.bodies -= 1;
+        self.may_have_dead |= !files.has_alive();
+    }
+
+    /// Notes that a segment takes no more records, and returns its alive entries.
+    pub fn close(&mut self, segment: u32) -> Vec<Blob> {
+        let Some(files) = self.segments.get_mut(&segment) else { return Vec::new() };
         self.may_have_dead = true;
-        files.alive.shrink_to_fit();
-        &files.alive
+        self.closed.push(segment);
+        files.entries.values_mut().for_each(Vec::shrink_to_fit);
+        files.entries.values().flatten().copied().collect()
+    }
+
+    /// The segment, stripe and length of each file that has closed since the last call.
+    pub fn take_closed(&mut self) -> impl Iterator<Item = (u32, u8, u64)> {
+        let segments = &self.segments;
+        self.closed.drain(..).flat_map(move |segment| {
+            let lengths = segments.get(&segment).into_iter().flat_map(|files| &files.lengths);
+            lengths.map(move |(stripe, length)| (segment, *stripe, *length))
+        })
     }
 
     /// Forgets the files of closed segments without an alive record, and returns their segments and stripes.
@@ -120,7 +172,7 @@ impl Catalog {
         let mut dead = Vec::new();
         if std::mem::take(&mut self.may_have_dead) {
             self.segments.retain(|segment, files| {
-                let is_dead = *segment < open && files.alive.is_empty();
+                let is_dead = *segment < open && !files.has_alive();
                 if is_dead {
                     dead.extend(files.lengths.keys().map(|stripe| (*segment, *stripe)));
                 }
@@ -129,22 +181,15 @@ impl Catalog {
         }
         // Only the oldest segment is checked, to keep the cost constant. A segment that was missed becomes the oldest.
         debug_assert!(
-            self.segments.first_key_value().is_none_or(|(segment, files)| *segment >= open || !files.alive.is_empty()),
+            self.segments.first_key_value().is_none_or(|(segment, files)| *segment >= open || files.has_alive()),
             "a segment died without setting `may_have_dead`"
         );
         dead
     }
 
-    /// The alive records of a segment.
-    fn alive(&self, segment: u32) -> &[Blob] {
-        self.segments.get(&segment).map(|files| files.alive.as_slice()).unwrap_or_default()
-    }
-
-    /// The alive records of one group in a segment.
+    /// The alive entries of one group in a segment.
     pub fn alive_of(&self, segment: u32, group: GroupId) -> &[Blob] {
-        let alive = self.alive(segment);
-        &alive[alive.partition_point(|blob| blob.key.group < group)
-            ..alive.partition_point(|blob| blob.key.group <= group)]
+        self.segments.get(&segment).and_then(|files| files.entries.get(&group)).map_or(&[], Vec::as_slice)
     }
 
     /// The bytes of a group's alive records in a segment, above an index.
@@ -159,6 +204,7 @@ impl Catalog {
     }
 
     pub fn memory_bytes(&self) -> u64 {
-        self.segments.values().map(|files| (files.alive.capacity() * size_of::<Blob>()) as u64).sum()
+        let lists = self.segments.values().flat_map(|files| files.entries.values());
+        lists.map(|list| (size_of::<(GroupId, Vec<Blob>)>() + list.capacity() * size_of::<Blob>()) as u64).sum()
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! The data is a [batch](warren_proto::batch), whose offset table locates each command. A single command can therefore
 //! be read and verified without the others.
+//!
+//! A shared body's record is only the body, which its key verifies.
 
 use std::fs::File;
 use std::io;
@@ -10,7 +12,6 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut, Bytes};
-use warren_files::stats::WRITES;
 use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::MachineVersion;
 
@@ -18,8 +19,9 @@ use crate::log_store::StoreError;
 use crate::storage::keys::EntryKey;
 use crate::storage::values::{VERSION, corrupt};
 
-/// The kind of an entry whose value is a [`Pointer`].
+/// The kinds of an entry whose value is a [`Pointer`].
 const SHARED: u8 = 0x10;
+const TIED_TO_SEGMENT: u8 = 0x11;
 /// Bytes of data under one checksum. Reading a command costs up to four blocks beyond its own size.
 const BLOCK: usize = 2 << 10;
 const CHECKSUM: usize = size_of::<u32>();
@@ -32,6 +34,19 @@ const TIME_STAMP: Range<usize> = 1..9;
 const TABLE: usize = 13;
 const TABLE_ROW: usize = size_of::<u32>();
 
+/// Where a record begins among the shared blob files of its segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    /// The number of the file.
+    pub stripe: u8,
+    pub offset: u64,
+}
+
+/// What a record's checksums continue from. It ties a block to its entry, so that an intact record of another entry does
+/// not pass for it.
+#[derive(Debug, Clone, Copy)]
+pub struct Seed(u32);
+
 /// Where an entry's record is among the shared blob files of its segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pointer {
@@ -42,6 +57,8 @@ pub struct Pointer {
     pub length: u32,
     /// The position of the batch's last command.
     pub last_position: u16,
+    /// Whether the seed includes the segment. A reused file can hold an older record of the same group and index.
+    pub is_tied_to_segment: bool,
 }
 
 impl Pointer {
@@ -50,7 +67,7 @@ impl Pointer {
 
     /// Appends the value of the entry's key.
     pub fn encode(self, out: &mut Vec<u8>) {
-        out.put_slice(&[VERSION, SHARED, self.stripe]);
+        out.put_slice(&[VERSION, if self.is_tied_to_segment { TIED_TO_SEGMENT } else { SHARED }, self.stripe]);
         out.put_u64_le(self.offset);
         out.put_u32_le(self.length);
         out.put_u16_le(self.last_position);
@@ -58,13 +75,28 @@ impl Pointer {
 
     /// `None` if the value is of another kind.
     pub fn parse(value: &[u8]) -> Option<Self> {
-        let mut rest = value.strip_prefix(&[VERSION, SHARED]).filter(|_| value.len() == Self::BYTES)?;
+        let value: &[u8; Self::BYTES] = value.try_into().ok()?;
+        let [VERSION, kind @ (SHARED | TIED_TO_SEGMENT), rest @ ..] = value else { return None };
+        let mut rest = &rest[..];
         Some(Pointer {
             stripe: rest.get_u8(),
             offset: rest.get_u64_le(),
             length: rest.get_u32_le(),
             last_position: rest.get_u16_le(),
+            is_tied_to_segment: *kind == TIED_TO_SEGMENT,
         })
+    }
+
+    pub fn position(self) -> Position {
+        Position { stripe: self.stripe, offset: self.offset }
+    }
+
+    pub(super) fn seed(self, key: &EntryKey) -> Seed {
+        if self.is_tied_to_segment {
+            Seed(crc32fast::hash([key.group.0, key.index, key.segment.into()].map(u64::to_le_bytes).as_flattened()))
+        } else {
+            Seed((key.group.0 ^ key.index) as u32)
+        }
     }
 
     /// The bytes that the record takes in its file.
@@ -77,22 +109,33 @@ impl Pointer {
     }
 }
 
-/// The seed ties a block to its entry, so that an intact record of another entry does not pass for it.
-fn checksum(key: &EntryKey, block: &[u8]) -> [u8; CHECKSUM] {
-    let mut hasher = crc32fast::Hasher::new_with_initial((key.group.0 ^ key.index) as u32);
-    hasher.update(block);
-    hasher.finalize().to_le_bytes()
+/// The checksums of the blocks of `data`, as they precede it in a record.
+pub fn checksums(Seed(seed): Seed, data: &[u8]) -> Vec<u8> {
+    let checksum = |block| {
+        let mut hasher = crc32fast::Hasher::new_with_initial(seed);
+        hasher.update(block);
+        hasher.finalize().to_le_bytes()
+    };
+    data.chunks(BLOCK).flat_map(checksum).collect()
 }
 
-/// Writes a record straight from the entry's buffer, without a sync.
-pub fn write(file: &File, key: &EntryKey, pointer: Pointer, data: &[u8]) -> io::Result<()> {
-    let checksums: Vec<u8> = data.chunks(BLOCK).flat_map(|block| checksum(key, block)).collect();
-    debug_assert_eq!((checksums.len() + data.len()) as u64, pointer.record_bytes());
+/// `None` if the file is gone.
+fn open(path: &Path) -> Result<Option<File>, StoreError> {
+    match File::open(path) {
+        Ok(file) => Ok(Some(file)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(StoreError::Read(format!("{}: {error}", path.display()))),
+    }
+}
 
-    WRITES.transfer(checksums.len() + data.len(), || {
-        file.write_all_at(&checksums, pointer.offset)?;
-        file.write_all_at(data, pointer.offset + checksums.len() as u64)
-    })
+/// Reads a body without verifying it. `None` if its file is gone.
+pub fn read_body(directory: &Path, segment: u32, at: Position, length: u32) -> Result<Option<Bytes>, StoreError> {
+    let path = super::path(directory, segment, at.stripe);
+    let Some(file) = open(&path)? else { return Ok(None) };
+    let mut body = vec![0; length as usize];
+    file.read_exact_at(&mut body, at.offset)
+        .map_err(|error| corrupt(format_args!("{}: a shared body: {error}", path.display())))?;
+    Ok(Some(body.into()))
 }
 
 /// Reads from one record, and verifies all that it returns.
@@ -106,18 +149,25 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// `None` if the file is gone, as it may be once the entry has died or moved.
-    pub fn open(directory: &Path, key: &EntryKey, pointer: Pointer) -> Result<Option<Self>, StoreError> {
+    /// Lets `read` use a reader of the record. `None` if the file is gone, as it may be once the entry has died or moved.
+    pub fn with<T>(
+        directory: &Path,
+        key: &EntryKey,
+        pointer: Pointer,
+        read: impl FnOnce(&mut Reader) -> Result<T, StoreError>,
+    ) -> Result<Option<T>, StoreError> {
         let path = super::path(directory, key.segment, pointer.stripe);
-        match File::open(&path) {
-            Ok(file) => Ok(Some(Reader { path, file, key: *key, pointer, bytes_read: 0 })),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(StoreError::Read(format!("{}: {error}", path.display()))),
+        let Some(file) = open(&path)? else { return Ok(None) };
+        let mut reader = Reader { path, file, key: *key, pointer, bytes_read: 0 };
+        match read(&mut reader) {
+            // The file has died since it was opened, and another segment is overwriting it.
+            Err(StoreError::Corrupt(_)) if matches!(reader.path.try_exists(), Ok(false)) => Ok(None),
+            read => read.map(Some),
         }
     }
 
     /// The entry's data.
-    pub fn batch(mut self) -> Result<Bytes, StoreError> {
+    pub fn batch(&mut self) -> Result<Bytes, StoreError> {
         self.read(0..self.pointer.length as usize)
     }
 
@@ -181,10 +231,10 @@ impl Reader {
         let blocks = range.start / BLOCK..range.end.div_ceil(BLOCK);
         let start = blocks.start * BLOCK;
         let end = length.min(blocks.end * BLOCK);
-        let checksums = self.read_at(blocks.start * CHECKSUM, blocks.len() * CHECKSUM)?;
+        let stored = self.read_at(blocks.start * CHECKSUM, blocks.len() * CHECKSUM)?;
         let data = self.read_at(self.pointer.checksum_bytes() + start, end - start)?;
 
-        if !data.chunks(BLOCK).flat_map(|block| checksum(&self.key, block)).eq(checksums) {
+        if checksums(self.pointer.seed(&self.key), &data) != stored {
             return Err(self.corrupt("checksum mismatch"));
         }
         Ok(Bytes::from(data).slice(range.start - start..range.end - start))

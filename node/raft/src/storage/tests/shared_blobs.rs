@@ -5,12 +5,11 @@ use warren_proto::ids::Reference;
 
 use super::paged::{batch, command, read_commands, table_bytes};
 use super::*;
-use crate::log_store::MIN_BLOB_BYTES;
 
 const OTHER: GroupId = GroupId(8);
 
 fn open_shared(dir: &TempDir, allowed: bool) -> Arc<RocksStore> {
-    let config = StoreConfig { segment_bytes: 64 << 20, min_blob_bytes: MIN_BLOB_BYTES, blob_writers: 2, ..small() };
+    let config = StoreConfig { segment_bytes: 64 << 20, min_blob_bytes: 4 << 10, blob_writers: 2, ..small() };
     Arc::new(RocksStore::open(dir.path(), StoreConfig { holds_messages: allowed, ..config }).unwrap())
 }
 
@@ -27,7 +26,7 @@ fn with_log(dir: &TempDir) -> Arc<RocksStore> {
     store
 }
 
-fn close_segment(store: &RocksStore) {
+pub(super) fn close_segment(store: &RocksStore) {
     store.writer.lock().unflushed = store.config.segment_bytes;
     store.write(&[]).unwrap();
     store.await_flush().unwrap();
@@ -43,18 +42,13 @@ fn blob_sizes(dir: &TempDir) -> Vec<u64> {
     blobs.map(|file| file.metadata().unwrap().len()).collect()
 }
 
-fn blob_bytes(dir: &TempDir) -> u64 {
+pub(super) fn blob_bytes(dir: &TempDir) -> u64 {
     blob_sizes(dir).iter().sum()
 }
 
 fn assert_holds(store: &RocksStore, entries: &[Entry]) {
     let indexes: Vec<u64> = entries.iter().map(|entry| entry.index).collect();
     assert!(store.read(G, &indexes).unwrap().iter().flatten().eq(entries));
-}
-
-fn reader(store: &RocksStore, index: usize) -> shared::Reader {
-    let blob = store.shared.catalog.lock().alive_of(1, G)[index - 1];
-    shared::Reader::open(store.path(), &blob.key, blob.pointer).unwrap().unwrap()
 }
 
 #[test]
@@ -114,9 +108,11 @@ fn a_command_costs_its_size_and_four_blocks_to_read() {
 
     for (entry, sizes) in log.iter().zip(&shapes) {
         for (size, position) in sizes.iter().zip(0..).step_by(sizes.len() / 100 + 1) {
-            let mut reader = reader(&store, entry.index as usize);
-            assert!(reader.commands(&[position]).unwrap().pop() == command(entry, position));
-            assert!(reader.bytes_read <= size + size / 100 + (8 << 10), "{} bytes for {size}", reader.bytes_read);
+            let blob = store.shared.catalog.lock().alive_of(1, G)[entry.index as usize - 1];
+            let read = |reader: &mut shared::Reader| Ok((reader.commands(&[position])?.pop(), reader.bytes_read));
+            let (found, bytes) = shared::Reader::with(store.path(), &blob.key, blob.pointer, read).unwrap().unwrap();
+            assert!(found == command(entry, position));
+            assert!(bytes <= size + size / 100 + (8 << 10), "{bytes} bytes for {size}");
         }
     }
 }
@@ -129,7 +125,7 @@ fn files_go_without_upkeep_one_write_after_their_last_entry() {
 
     for (writes, files) in [(vec![keep([3..=3])], 2), (vec![], 2), (vec![keep([])], 2), (vec![], 0)] {
         store.write(&writes).unwrap();
-        store.shared.await_deletions().unwrap();
+        store.shared.recycler.await_idle().unwrap();
         assert_eq!(blob_sizes(&dir).len(), files);
     }
     assert_eq!(store.entries(OTHER, 1, 2, u64::MAX).unwrap(), entries(1..=1, 1, 10));
@@ -343,23 +339,25 @@ proptest! {
     fn a_record_gives_back_the_batch_and_any_of_its_commands(
         sizes in prop::collection::vec(prop_oneof![Just(0), 1..200_usize, 2000..5000_usize, Just(70_000)], 0..20),
         positions in prop::collection::btree_set(0..24_u16, 1..10),
+        reuses_files: bool,
     ) {
         let dir = TempDir::new().unwrap();
-        let config = StoreConfig { min_blob_bytes: 1, sync: false, ..small() };
-        let blobs = SharedBlobs::open(dir.path(), &config, Vec::new()).unwrap();
+        let config = StoreConfig { min_blob_bytes: 1, blob_write_bytes: 1, sync: false, ..small() };
+        let (blobs, _) = SharedBlobs::open(dir.path(), &config, Default::default()).unwrap();
         let entry = batch(1, &[sizes, vec![3000]].concat());
         let key = keys::EntryKey { segment: 1, group: G, index: 1, term: 1, staged: 0 };
-        let mut appends = blobs.begin(1, std::iter::once(&entry));
-        let pointer = blobs.place(&mut appends, key, &entry).unwrap();
-        blobs.write(appends).unwrap();
+        let mut appends = blobs.begin(1, &[entry.data.len()], &[]);
+        let pointer = blobs.place(&mut appends, key, &entry, reuses_files).unwrap();
+        blobs.write(1, appends, reuses_files).unwrap();
 
         let positions = Vec::from_iter(positions);
         let expected = positions.iter().map(|position| command(&entry, *position).unwrap_or_default());
-        let mut reader = shared::Reader::open(dir.path(), &key, pointer)?.unwrap();
-        prop_assert!(expected.eq(reader.commands(&positions)?));
-        if let Some(pruned) = crate::live_commands::prune(&entry.data, &positions) {
-            prop_assert!(reader.batch_of(&positions)? == pruned);
-        }
-        prop_assert!(reader.batch()? == entry.data);
+        let read = |reader: &mut shared::Reader| {
+            Ok((reader.commands(&positions)?, reader.batch_of(&positions)?, reader.batch()?))
+        };
+        let (commands, pruned, whole) = shared::Reader::with(dir.path(), &key, pointer, read)?.unwrap();
+        prop_assert!(expected.eq(commands));
+        prop_assert!(crate::live_commands::prune(&entry.data, &positions).is_none_or(|expected| pruned == expected));
+        prop_assert!(whole == entry.data);
     }
 }

@@ -51,6 +51,6 @@ impl<Job> Drop for Worker<Job> {
 
 impl Completion {
     pub fn wait(self) -> io::Result<()> {
-        self.0.recv().unwrap_or_else(|_| Err(io::Error::other("a thread of the log store panicked")))
+        self.0.recv().unwrap_or_else(|_| Err(io::Error::other("a thread of the log panicked")))
     }
 }
