@@ -109,7 +109,7 @@ pub fn run(
 
 fn known_fault(world: &World) -> Option<&'static str> {
     let (_, violation) = trace::summary();
-    let Some(violation) = violation else { return world.known_fault.get() };
+    let violation = violation?;
     // The broker promotes new replicas one by one, so for a moment a queue needs both of two voters.
     let is_stranded = conversions::stranded(world).iter().any(|queue| violation.contains(queue));
     is_stranded.then_some("a queue lost one of its first two voters")

@@ -70,8 +70,6 @@ pub struct World {
     pub late_flags: RefCell<BTreeMap<&'static str, u64>>,
     /// The node that has lost its disk, or has left for good. A run loses at most one.
     pub lost_node: Cell<Option<usize>>,
-    /// A known fault of the broker that the run has met, and has got past.
-    pub known_fault: Cell<Option<&'static str>>,
     /// The queues of which the operator has asked to remove a member.
     pub shrunk: RefCell<BTreeSet<String>>,
     /// Tasks that must end before the run may.
@@ -102,7 +100,6 @@ impl World {
             fault_ends_at: Cell::new(0),
             order: Cell::new(None),
             lost_node: Cell::new(None),
-            known_fault: Cell::new(None),
             shrunk: RefCell::default(),
             duties: Cell::new(0),
             probes_amid_faults: Cell::new(0),

@@ -43,6 +43,9 @@ pub(super) fn start_hosts(
     quarantine: &Quarantine,
 ) -> Result<(Arc<QueueHosts>, QueueReports), StartError> {
     let Boot { config, sessions, metadata, transport, .. } = boot;
+    let directories = [config.data.clone(), config.queues_data.clone(), config.streams_data.clone()];
+    warren_cluster::alarms::room::report_at_boot(transport, &config.alarms, &directories);
+
     let me = sessions.node();
     let queue_transport = Arc::new(QueueTransport::new(Arc::clone(sessions), transport.clone(), Handle::current()));
     let (unused, expired) = mpsc::unbounded_channel();
@@ -116,6 +119,7 @@ pub(super) fn start_hosts(
         groups,
         heads: Default::default(),
         pauses: Arc::default(),
+        disk_admission: Default::default(),
     });
     metadata.observe(hosts.clone());
     Ok((hosts, QueueReports { expired, abandoned, unreachable }))

@@ -16,8 +16,8 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const RESERVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The same while the stores' demand stands still, as on an idle node.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval during an alarm, which bounds how long publishers stay blocked after space was freed.
-const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval during an alarm. Queues go on passing messages then, by the [room](super::room) that was last measured.
+const ALARM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The fastest rate at which a disk is assumed to fill.
 const MAX_BYTES_PER_MS: u64 = 250_000;
 

@@ -6,6 +6,7 @@
 //!
 //! A frontend calls [`Alarms::now`] before it accepts a publish, and waits on [`Alarms::changes`] for an alarm to
 //! clear. How it stops and informs the client depends on its protocol. All other work asks [`Alarms::pressure`].
+//! Messages that are past those checks are admitted by the [`room`] of the disks.
 
 pub mod disk;
 mod exhaustion;
@@ -15,6 +16,7 @@ mod monitor;
 mod pressure;
 pub mod reserve;
 mod resource;
+pub mod room;
 mod state;
 
 use std::path::PathBuf;
@@ -205,6 +207,9 @@ impl Alarms {
                 }
                 Err(_) => {}
             }
+            // A disk that cannot be measured must not hold messages back for good.
+            let room = reading.as_ref().map(|disk| room::of(disk.spare, stats.disk_limit, disk.size));
+            self.transport.set_disk_room(room.unwrap_or(room::UNLIMITED));
             stats.disk_free = reading.as_ref().ok().map(|reading| reading.free);
             stats.disk_reserved = reading.as_ref().map_or(0, |reading| reading.free.saturating_sub(reading.spare));
         }

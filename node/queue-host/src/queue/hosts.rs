@@ -42,6 +42,8 @@ pub struct QueueHosts {
     pub heads: super::heads::HeadCache,
     /// Notices stalls of this process.
     pub pauses: Arc<super::pause::PauseDetector>,
+    /// Holds back the messages for which a disk has no room.
+    pub disk_admission: super::disk_admission::DiskAdmission,
 }
 
 impl QueueHosts {
@@ -296,6 +298,9 @@ impl LocalQueues for QueueHosts {
         let group = to.group;
         if self.holds_back(&to) {
             return refuse(&self.queue_transport, self.me, NO_TERM, to, None, true);
+        }
+        if !self.admit_to_disks(&to) {
+            return;
         }
 
         if let Err(to) = self.classic.accept(to)

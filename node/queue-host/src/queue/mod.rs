@@ -5,6 +5,7 @@ pub mod backlogs;
 mod check_budget;
 pub mod classic;
 pub mod cursor;
+pub mod disk_admission;
 pub mod exclusive;
 pub(crate) mod feature_usage;
 pub mod group;

@@ -27,12 +27,14 @@ pub struct ToQueue {
     pub items: Vec<QueueItem>,
     /// The request's place in the session's ordered stream. `None` for a request outside that stream.
     pub position: Option<Position>,
+    /// Whether the messages come from a queue's outbox, and so may use the disk space that is kept for those.
+    pub is_from_outbox: bool,
 }
 
 impl ToQueue {
     /// A request that depends on no other.
     pub fn new(group: GroupId, from: SessionRef, items: Vec<QueueItem>) -> Self {
-        ToQueue { group, from, items, position: None }
+        ToQueue { group, from, items, position: None, is_from_outbox: false }
     }
 
     /// Whether the request publishes or subscribes, which a sealed queue must refuse.
@@ -502,6 +504,11 @@ pub enum QueueEvent {
         first_seq: Option<u64>,
         /// Whether the node is the leader but is not ready or is overloaded, so that the session should retry there.
         busy: bool,
+    },
+    /// The node refused a whole request, because a disk of the queue has no room for its messages at the moment.
+    NoRoom {
+        /// Lowest publish that was refused. `None` if the messages were those of a commit.
+        first_seq: Option<u64>,
     },
     /// Asks whether the session is still there; the session itself need not reply.
     Ping,

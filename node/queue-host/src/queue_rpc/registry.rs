@@ -125,7 +125,7 @@ impl Sessions {
         self.count_dropped_publishes(count);
         match cause {
             _ if queue == NO_QUEUE => {}
-            Cause::Full => self.queue_drops.add(queue, "full", count),
+            Cause::Full | Cause::TooLarge => self.queue_drops.add(queue, "full", count),
             Cause::Unavailable => self.queue_drops.add(queue, "unavailable", count),
             Cause::Deleted => {}
         }

@@ -60,7 +60,13 @@ pub fn encode_to_queue(to: ToQueue) -> peer::ToQueue {
         .collect();
     let position =
         to.position.map(|Position { session, number, chained }| peer::RequestPosition { session, number, chained });
-    peer::ToQueue { group: to.group.0, from: Some(session_id(to.from)), items, position, ..Default::default() }
+    peer::ToQueue {
+        group: to.group.0,
+        from: Some(session_id(to.from)),
+        items,
+        position,
+        from_outbox: to.is_from_outbox,
+    }
 }
 
 fn encode_publish(message: QueuedMessage) -> peer::Publish {
@@ -110,7 +116,13 @@ pub fn decode_to_queue(to: peer::ToQueue) -> Result<ToQueue, WireError> {
     }
     let position =
         to.position.map(|peer::RequestPosition { session, number, chained }| Position { session, number, chained });
-    Ok(ToQueue { group: GroupId(to.group), from: session_ref(to.from)?, items, position })
+    Ok(ToQueue {
+        group: GroupId(to.group),
+        from: session_ref(to.from)?,
+        items,
+        position,
+        is_from_outbox: to.from_outbox,
+    })
 }
 
 /// Encodes what a queue says. Bodies must have been loaded; one that is gone travels as empty.
@@ -147,6 +159,13 @@ pub fn encode_to_session(to: ToSession) -> peer::ToSession {
             first_seq: first_seq.unwrap_or(0),
             busy,
             no_room: false,
+        }),
+        // A node before 0.11.0 sees a busy leader, and tries again.
+        QueueEvent::NoRoom { first_seq } => Kind::NotLeader(peer::NotLeader {
+            first_seq: first_seq.unwrap_or(0),
+            busy: true,
+            no_room: true,
+            ..Default::default()
         }),
         QueueEvent::ActivityChanged { tag } => Kind::ActivityChanged(tag),
         QueueEvent::Ping => Kind::Ping(peer::Ping {}),
@@ -203,6 +222,7 @@ pub fn decode_to_session(to: peer::ToSession) -> Result<ToSession, WireError> {
         Kind::Released(r) => {
             QueueEvent::Released { tag: r.tag, key: Reference(r.key), ids: decode_runs(&r.runs), dequeue: r.dequeue }
         }
+        Kind::NotLeader(n) if n.no_room => QueueEvent::NoRoom { first_seq: (n.first_seq != 0).then_some(n.first_seq) },
         Kind::NotLeader(n) => QueueEvent::NotLeader {
             leader: node(n.leader),
             correlations: n.correlations,

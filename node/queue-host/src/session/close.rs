@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use warren_env::time::Instant;
 
 use super::Session;
-use super::closed::{Handover, Retention};
+use super::closed::{Handover, Lingering, Retention};
 use super::confirms::Cause;
 use super::driver::Driver;
 use super::linger::Linger;
@@ -163,24 +163,28 @@ impl Session {
         self.driver.router.hand_over(handover, linger.caller());
     }
 
-    /// Tells a drain of this node whether the session has the only copy of publishes that wait for absent nodes.
+    /// Tells a drain of this node whether the session has the only copy of publishes that wait for absent nodes, or for
+    /// disk space.
     fn report_kept_publishes(&self, linger: &mut Linger) {
         let Driver { streams, router, .. } = &self.driver;
         let is_kept = |stream: &&OrderedStream| {
-            stream.pending().publishes() > 0 && !stream.may_decouple() && router.is_awaited(stream.target())
+            stream.pending().publishes() > 0
+                && !stream.may_decouple()
+                && (stream.awaits_room() || router.is_awaited(stream.target()))
         };
-        let queue = streams.values().find(is_kept).map(OrderedStream::target);
-        if std::mem::replace(&mut linger.keeps_publishes, queue.is_some()) || queue.is_some() {
-            router.closed_channels.note_lingering(self.id().id, queue);
+        let kept = streams.values().find(is_kept);
+        let kept = kept.map(|stream| Lingering { queue: stream.target().clone(), awaits_room: stream.awaits_room() });
+        if std::mem::replace(&mut linger.keeps_publishes, kept.is_some()) || kept.is_some() {
+            router.closed_channels.note_lingering(self.id().id, kept);
         }
     }
 
-    /// Whether operations wait for nodes that may return, so that a closed session must not give them up. Commands wait
-    /// only for a paused queue: a queue learns by itself that a session has ended.
+    /// Whether operations wait for nodes that may return or may get disk space, so that a closed session must not give
+    /// them up. Commands wait only for a paused queue: a queue learns by itself that a session has ended.
     pub(super) fn waits_for_nodes(&self) -> bool {
         let Driver { streams, router, .. } = &self.driver;
         streams.values().any(|stream| match stream.pending() {
-            pending if pending.publishes() > 0 => router.is_awaited(stream.target()),
+            pending if pending.publishes() > 0 => stream.awaits_room() || router.is_awaited(stream.target()),
             pending => !pending.is_empty() && router.is_paused(stream.target()),
         })
     }

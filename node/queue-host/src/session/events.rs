@@ -62,6 +62,7 @@ impl Session {
             QueueEvent::Eol => self.queue_gone(group, out),
             QueueEvent::Enqueued { .. }
             | QueueEvent::NotLeader { .. }
+            | QueueEvent::NoRoom { .. }
             | QueueEvent::LeaderChanged
             | QueueEvent::Status { .. }
             | QueueEvent::Stats { .. }

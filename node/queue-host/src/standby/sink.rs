@@ -22,6 +22,9 @@ use crate::queue::machine::{GroupMachine, MemberRequest};
 
 /// How long to wait for steps to be applied. A leader without a majority steps down sooner, which also ends the wait.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the steps of one call wait for disk space, and how often they ask. The next round fetches them again.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
+const ROOM_POLL: Duration = Duration::from_millis(200);
 
 /// A node replies with the [`Statuses`] of those groups that it leads, after their steps.
 #[derive(Clone, Message)]
@@ -126,9 +129,10 @@ impl QueueHosts {
 
     pub(super) async fn append_steps(self: &Arc<Self>, request: Appends) -> Statuses {
         let mut appended = Vec::new();
+        let room_deadline = tokio::time::Instant::now() + ROOM_TIMEOUT;
         for copy in request.groups {
             let group = GroupId(copy.group);
-            if self.quorum.role(group) == Some(Role::Leader) {
+            if self.quorum.role(group) == Some(Role::Leader) && self.await_room(&copy, room_deadline).await {
                 appended.push((group, self.propose_steps(request.round, copy)));
             }
         }
@@ -163,6 +167,19 @@ impl QueueHosts {
             copies.push(Status { group: group.0, version, ..status });
         }
         Statuses { copies }
+    }
+
+    /// Returns whether the copy's disks have room for its steps by `deadline`. A change of role needs none.
+    async fn await_room(&self, copy: &GroupSteps, deadline: tokio::time::Instant) -> bool {
+        let has_content = |step: &&Step| !matches!(step.action, Some(Action::Demote(()) | Action::Promote(())));
+        let bytes = copy.steps.iter().filter(has_content).map(|step| step.encoded_len() as u64).sum();
+        while !self.admit_copied(GroupId(copy.group), bytes) {
+            if tokio::time::Instant::now() >= deadline {
+                return false;
+            }
+            tokio::time::sleep(ROOM_POLL).await;
+        }
+        true
     }
 
     /// Hands a copy's steps to its group, and returns a receiver that completes when they are applied. `None` if

@@ -78,6 +78,8 @@ pub enum Error {
     Superseded,
     #[error("the queue is at its length limit, and rejects messages")]
     Rejected,
+    #[error("a message is too large for a disk of the queue")]
+    TooLargeForDisk,
     #[error(
         "the messages would exceed the queue's length limit: consume some, lift the limit (with set_arguments if it is an argument, which no policy can raise), or let the queue drop or reject them with --allow-overflow"
     )]

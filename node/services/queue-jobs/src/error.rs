@@ -80,6 +80,8 @@ pub enum Skip {
     Internal { queue: String },
     #[error("queue '{queue}' is full")]
     Full { queue: String },
+    #[error("too large for a disk of queue '{queue}'")]
+    TooLarge { queue: String },
     #[error("queue '{queue}' is unavailable")]
     Unavailable { queue: String },
     #[error("not confirmed by queue '{queue}', which may still get a copy")]

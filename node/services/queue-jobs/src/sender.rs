@@ -96,6 +96,8 @@ impl Sender {
         let queue = target.name.to_string();
         let skip = match cause {
             Cause::Full => Skip::Full { queue },
+            // The queue may still take the job's other messages.
+            Cause::TooLarge => return Skip::TooLarge { queue },
             // The copy may still arrive: the session may have sent it, and may resend it.
             Cause::Unavailable => Skip::Unconfirmed { queue },
             Cause::Deleted => Skip::Missing { queue },

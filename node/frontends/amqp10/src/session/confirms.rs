@@ -144,6 +144,7 @@ fn rejection(cx: &Context, failure: &Failure) -> Option<Fault> {
     let (condition, reason, text) = match failure.cause {
         Cause::Deleted => return None,
         Cause::Full => (condition::RESOURCE_LIMIT_EXCEEDED, "maxlen", "has reached its maximum length"),
+        Cause::TooLarge => (condition::RESOURCE_LIMIT_EXCEEDED, "too-large", "has a disk too small for the message"),
         Cause::Unavailable => (condition::PRECONDITION_FAILED, "unavailable", "is unavailable"),
     };
     let queue = cx.broker.metadata().queue_of_group(failure.group);

@@ -112,6 +112,7 @@ impl Worker {
         session.select_confirms();
         session.resend_after_restarts();
         session.skip_admission();
+        session.drain_outbox();
 
         Worker {
             registration: cx.node.workers.register(cx.group),

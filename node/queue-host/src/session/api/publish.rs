@@ -39,6 +39,12 @@ impl Session {
         self.driver.options.in_doubt = InDoubt::Resend;
     }
 
+    /// Says that the session's messages come from a queue's outbox. They may use the disk space that is kept for those,
+    /// and are never refused for their size. Call this before the session uses a queue.
+    pub(crate) fn drain_outbox(&mut self) {
+        self.driver.options.is_outbox = true;
+    }
+
     /// Promises that the caller publishes a refused message again. A full queue then does not dead-letter it, and the
     /// queues that have taken it get no second copy.
     pub fn retry_refused(&mut self) {

@@ -119,8 +119,15 @@ pub struct ClosedChannels {
     backlogs: Mutex<FxHashMap<Destination, BacklogHandle>>,
     /// The number of backlogs that the disk refuses. Every publish reads this, so it takes no lock.
     refused: AtomicUsize,
-    /// The closed sessions that keep their own publishes for an absent queue, each with one such queue.
-    lingering: Mutex<FxHashMap<u64, Arc<QueueTarget>>>,
+    /// The closed sessions that keep their own publishes, by their ids.
+    lingering: Mutex<FxHashMap<u64, Lingering>>,
+}
+
+/// One of the queues for which a closed session keeps its publishes.
+pub(super) struct Lingering {
+    pub queue: Arc<QueueTarget>,
+    /// Whether the queue's disks lack room. Otherwise the queue is absent.
+    pub awaits_room: bool,
 }
 
 impl ClosedChannels {
@@ -141,10 +148,10 @@ impl ClosedChannels {
         self.refused.store(backlogs.values().filter(|backlog| backlog.is_refused).count(), Relaxed);
     }
 
-    pub(super) fn note_lingering(&self, session: u64, queue: Option<&Arc<QueueTarget>>) {
+    pub(super) fn note_lingering(&self, session: u64, kept: Option<Lingering>) {
         let mut lingering = self.lingering.lock();
-        match queue {
-            Some(queue) => lingering.insert(session, Arc::clone(queue)),
+        match kept {
+            Some(kept) => lingering.insert(session, kept),
             None => lingering.remove(&session),
         };
     }

@@ -26,7 +26,7 @@ pub enum Obstacle {
     /// The queue lacks these nodes, by their names.
     #[error("they wait for {}", .0.join(" and "))]
     AbsentNodes(Vec<String>),
-    /// An alarm or a quota.
+    /// An alarm, a quota or a full disk.
     #[error("{0} holds them back")]
     Pressure(&'static str),
 }
@@ -35,12 +35,12 @@ impl QueueRouter {
     /// What this node would lose if it stopped now. Copies for QoS 0 subscribers count only while they are being sent.
     pub fn undelivered(&self) -> Vec<Undelivered> {
         let closed = &self.closed_channels;
-        let mut queues: Vec<_> =
-            closed.backlogs.lock().values().map(|backlog| (Arc::clone(&backlog.target), backlog.must_arrive)).collect();
-        queues.extend(closed.lingering.lock().values().map(|queue| (Arc::clone(queue), true)));
+        let mut queues = Vec::new();
+        queues.extend(closed.backlogs.lock().values().map(|held| (Arc::clone(&held.target), held.must_arrive, false)));
+        queues.extend(closed.lingering.lock().values().map(|kept| (Arc::clone(&kept.queue), true, kept.awaits_room)));
 
-        let describe = |(queue, must_arrive): (Arc<QueueTarget>, bool)| {
-            let obstacle = self.obstacle_to(&queue);
+        let describe = |(queue, must_arrive, awaits_room): (Arc<QueueTarget>, bool, bool)| {
+            let obstacle = self.obstacle_to(&queue).or(awaits_room.then_some(Obstacle::Pressure("a full disk")));
             (must_arrive || obstacle.is_none()).then_some(Undelivered { queue, obstacle })
         };
         queues.into_iter().filter_map(describe).collect()

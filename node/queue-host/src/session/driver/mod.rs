@@ -65,6 +65,8 @@ pub(super) struct Options {
     pub retries_refused: bool,
     /// See [`skip_unavailable_qos0`](super::Session::skip_unavailable_qos0).
     pub skips_unavailable_qos0: bool,
+    /// See [`drain_outbox`](super::Session::drain_outbox).
+    pub is_outbox: bool,
 }
 
 /// Requests that the current call has yet to hand to the transport.
@@ -114,6 +116,7 @@ impl Driver {
                 in_doubt: InDoubt::Refuse,
                 retries_refused: false,
                 skips_unavailable_qos0: false,
+                is_outbox: false,
             },
             events,
             turns: SendAdmission::default(),
@@ -166,6 +169,7 @@ impl Driver {
 
             let mut stream = OrderedStream::new(Arc::clone(target), self.requests.session, limit);
             stream.set_in_doubt(self.options.in_doubt);
+            stream.set_from_outbox(self.options.is_outbox);
             // The events can be discarded, because an empty stream produces none.
             stream.set_home_status(self.router.home_status(target), &mut Events::new());
             stream

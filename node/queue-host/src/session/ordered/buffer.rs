@@ -14,6 +14,7 @@ use warren_proto::batch::FULL_COMMANDS;
 use warren_proto::ids::SessionRef;
 
 use super::commands::{Commands, PendingCommand};
+use super::room::RoomWait;
 use crate::queue_rpc::protocol::{QueueItem, QueueRequest, QueuedMessage};
 use crate::session::publish::reroute::Addressing;
 
@@ -93,6 +94,7 @@ struct RequestRoom {
 #[derive(Debug, Default)]
 pub(in crate::session) struct SendBuffer {
     pub commands: Commands,
+    pub(super) room: RoomWait,
     publishes: VecDeque<PendingPublish>,
     /// The index of the first of `publishes`.
     head: u64,
@@ -244,12 +246,21 @@ impl SendBuffer {
 
     /// Whether something can be sent without passing the publish at `held_from`.
     pub(super) fn has_unsent(&self, held_from: u64) -> bool {
-        self.due_command().is_some() || self.cursor < self.end().min(held_from)
+        self.due_command().is_some() || (self.cursor < self.end().min(held_from) && !self.room.is_paused())
     }
 
     /// The next operation to send, if that is a command.
     fn due_command(&self) -> Option<&PendingCommand> {
-        self.commands.first_unsent().filter(|command| command.place <= self.cursor)
+        self.commands.first_unsent().filter(|command| match self.room {
+            RoomWait::Paused { .. } | RoomWait::Probing { .. } if command.may_pass_publishes() => true,
+            RoomWait::Paused { .. } if command.message_bytes() > 0 => false,
+            RoomWait::Clear | RoomWait::Paused { .. } | RoomWait::Probing { .. } => command.place <= self.cursor,
+        })
+    }
+
+    /// Whether the next operation to send has messages for which the queue may still lack room.
+    fn is_next_at_risk(&self) -> bool {
+        self.room != RoomWait::Clear && self.due_command().is_none_or(|command| command.message_bytes() > 0)
     }
 
     /// Puts the next operations in flight, as many as make one request. Returns them with their sender.
@@ -271,6 +282,10 @@ impl SendBuffer {
         let mut items = Vec::with_capacity(2);
         let mut room = RequestRoom { operations: FULL_COMMANDS, bytes: REQUEST_BYTES };
         while room.operations > 0 && room.bytes > 0 && self.has_unsent(held_from) && next_sender(self) == from {
+            // A request is refused whole, so the commands so far must not share it with such messages.
+            if !items.is_empty() && self.is_next_at_risk() {
+                break;
+            }
             if let Some(command) = self.due_command() {
                 let correlation = command.number;
                 items.push(QueueItem::Command { correlation, request: command.request.clone() });

@@ -31,6 +31,33 @@ impl PendingCommand {
         matches!(self.request, QueueRequest::Settle { settlement: Settlement::Discard { .. }, .. })
     }
 
+    /// Whether the command may go ahead of earlier publishes that wait for disk space. That holds for all that a
+    /// consumer needs to make room, and for `Register`, which would otherwise hold up the commands behind it.
+    pub(super) fn may_pass_publishes(&self) -> bool {
+        match self.request {
+            QueueRequest::Settle { .. }
+            | QueueRequest::Modify { .. }
+            | QueueRequest::Sent { .. }
+            | QueueRequest::Credit { .. }
+            | QueueRequest::Withhold { .. }
+            | QueueRequest::Postpone { .. }
+            | QueueRequest::Claim { .. }
+            | QueueRequest::Attach { .. }
+            | QueueRequest::Cancel { .. }
+            | QueueRequest::Remove { .. }
+            | QueueRequest::Register
+            | QueueRequest::Probe => true,
+            QueueRequest::Dequeue { .. }
+            | QueueRequest::PurgeOnce { .. }
+            | QueueRequest::Delete(_)
+            | QueueRequest::Pause(_)
+            | QueueRequest::CancelScheduled { .. }
+            | QueueRequest::Commit(_)
+            | QueueRequest::Stream(_)
+            | QueueRequest::SessionGone { .. } => false,
+        }
+    }
+
     /// The bytes of the messages that the command carries.
     pub(super) fn message_bytes(&self) -> usize {
         if let QueueRequest::Commit(commit) = &self.request { commit.bytes() } else { 0 }

@@ -54,6 +54,7 @@ fn claims_leadership(event: &QueueEvent) -> bool {
         | QueueEvent::Status { .. }
         | QueueEvent::Released { .. } => true,
         QueueEvent::NotLeader { .. }
+        | QueueEvent::NoRoom { .. }
         | QueueEvent::ActivityChanged { .. }
         | QueueEvent::Ping
         | QueueEvent::Eol
@@ -71,6 +72,7 @@ fn outlasts_term(event: &QueueEvent) -> bool {
         QueueEvent::LeaderChanged
         | QueueEvent::Status { .. }
         | QueueEvent::NotLeader { .. }
+        | QueueEvent::NoRoom { .. }
         | QueueEvent::Stats { .. } => false,
     }
 }

@@ -17,6 +17,8 @@
 //!   idempotent. An unreplicated queue forgets those numbers in a [`restart`].
 //! - **Nothing passes a gap.** The [`Sequencer`](crate::queue_rpc::sequencer::Sequencer) refuses a request unless it
 //!   accepted the one before.
+//!
+//! The one change of order is that settlements pass publishes which wait for [`room`] on a disk.
 
 mod buffer;
 mod commands;
@@ -26,6 +28,7 @@ mod qos0;
 mod recovery;
 mod replies;
 mod restart;
+mod room;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -126,6 +129,8 @@ pub(super) struct OrderedStream {
     /// Held while an unreplicated queue on another node has not answered all publishes that it was sent.
     permit: Option<PublishPermit>,
     coupling: Coupling,
+    /// See [`ToQueue::is_from_outbox`].
+    is_from_outbox: bool,
 }
 
 impl OrderedStream {
@@ -145,6 +150,7 @@ impl OrderedStream {
             recipient: None,
             in_doubt: InDoubt::Refuse,
             permit: None,
+            is_from_outbox: false,
         }
     }
 
@@ -164,7 +170,8 @@ impl OrderedStream {
 
     /// The memory of the publishes that wait because the queue cannot be reached or has refused them.
     pub fn memory_held(&self) -> usize {
-        let is_held = matches!(self.state, State::Backoff { .. } | State::HomeRestarting);
+        let is_held =
+            matches!(self.state, State::Backoff { .. } | State::HomeRestarting) || self.buffer.room.is_paused();
         if is_held { self.buffer.memory_unsent() } else { 0 }
     }
 
@@ -215,7 +222,7 @@ impl OrderedStream {
             // whether the limit applies.
             Cause::Full => !is_put(&publish.message.head),
             Cause::Unavailable => !(publish.awaits_restart && self.state == State::HomeRestarting),
-            Cause::Deleted => true,
+            Cause::Deleted | Cause::TooLarge => true,
         })
     }
 
@@ -300,7 +307,7 @@ impl OrderedStream {
         let (from, items) = self.buffer.next_request(self.session, self.enqueuer, send_limit);
         debug_assert!(!items.is_empty());
         self.on_transmit(&items, now);
-        Some((leader, ToQueue { group: self.target.group, from, items, position }))
+        Some((leader, ToQueue { group: self.target.group, from, items, position, is_from_outbox: self.is_from_outbox }))
     }
 
     /// Returns copies of the oldest pending acknowledgements. A request that is sent outside the stream includes them,

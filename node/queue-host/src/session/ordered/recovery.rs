@@ -72,13 +72,12 @@ impl State {
 impl OrderedStream {
     /// When [`handle_timeout`](Self::handle_timeout) is due. Any other call may change it.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        match self.state {
-            State::Ready => self.limit.probe_at(),
-            State::InFlight { check_at: at, .. } | State::Backoff { until: at } => {
-                Some(self.limit.probe_at().map_or(at, |probe_at| probe_at.min(at)))
-            }
-            State::HomeLost | State::HomeRestarting | State::Closed => None,
-        }
+        let retransmit_at = match self.state {
+            State::Ready => None,
+            State::InFlight { check_at: at, .. } | State::Backoff { until: at } => Some(at),
+            State::HomeLost | State::HomeRestarting | State::Closed => return None,
+        };
+        [retransmit_at, self.limit.probe_at(), self.buffer.room.paused_until()].into_iter().flatten().min()
     }
 
     /// Does what is due. A call that is early or late does no harm.
@@ -94,6 +93,7 @@ impl OrderedStream {
         if self.limit.probe_at().is_some_and(|at| at <= now) {
             self.probe_limit(now, events);
         }
+        self.probe_room(now, events);
         match self.state {
             State::Backoff { until } if until <= now => self.rewind(events),
             State::InFlight { since, check_at } if check_at <= now => self.detect_loss(since, now, cluster, events),
@@ -171,6 +171,7 @@ impl OrderedStream {
     }
 
     pub(super) fn stop_timer_if_done(&mut self) {
+        self.end_room_wait_if_done();
         match self.state {
             State::InFlight { .. } if !self.buffer.has_in_flight() => self.state = State::Ready,
             // End the backoff if nothing is left to resend, because it would only delay the next operation.
@@ -214,7 +215,7 @@ impl OrderedStream {
     }
 
     /// How long it takes to send everything at [`RESEND_BYTES_PER_SECOND`].
-    fn resend_time(&self) -> Duration {
+    pub(super) fn resend_time(&self) -> Duration {
         Duration::from_millis(self.buffer.bytes() as u64 * 1000 / RESEND_BYTES_PER_SECOND as u64)
     }
 

@@ -52,6 +52,14 @@ impl OrderedStream {
                     None => self.on_refused(to.leader, first_seq, busy, now),
                 }
             }
+            QueueEvent::NoRoom { first_seq } => {
+                let first_seq = first_seq.filter(|_| is_for_enqueuer);
+                if first_seq == Some(FIRST_SEQ) {
+                    self.recovery.on_first_publish_refused();
+                }
+                self.on_no_room(to.leader, now);
+                self.on_refused(to.leader, first_seq, true, now);
+            }
             QueueEvent::LeaderChanged => {
                 // Assume that the queue has room. If it is still full, the new leader follows up with a `Status`.
                 self.on_status(false, now);
@@ -96,10 +104,12 @@ impl OrderedStream {
             EnqueueOutcome::Enqueued => {
                 self.couple();
                 self.recovery.on_accepted();
+                self.on_publishes_answered();
                 self.buffer.complete_publishes(last, |confirm| push_confirmed(events, confirm));
             }
             EnqueueOutcome::Rejected => {
                 self.recovery.on_accepted();
+                self.on_publishes_answered();
                 self.buffer
                     .complete_publishes(last, |confirm| events.push(Event::Refused { confirm, cause: Cause::Full }));
             }

@@ -28,6 +28,8 @@ pub struct Unroutable {
 pub enum Cause {
     /// The queue is at its length limit.
     Full,
+    /// The message is larger than a disk of the queue can ever take.
+    TooLarge,
     /// The queue's only node is down or has restarted, or this node could not catch up with the metadata.
     Unavailable,
     /// The queue was deleted. If the publish is acked all the same, the message had no new route and reached no other

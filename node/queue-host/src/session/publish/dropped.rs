@@ -20,6 +20,14 @@ pub enum DroppedPublish {
         /// Its virtual host.
         vhost: Arc<str>,
     },
+    /// A disk of the queue can never take the message. A publisher with confirms is told too, since a retry is futile.
+    #[error("the message is too large for a disk of queue '{queue}' in vhost '{vhost}'")]
+    TooLarge {
+        /// The queue's name.
+        queue: Arc<str>,
+        /// Its virtual host.
+        vhost: Arc<str>,
+    },
     /// This node knew no route, and could not catch up with the metadata.
     #[error("a publish without a confirm was dropped: this node knows no route for it, and reaches no majority")]
     NoMajority,
@@ -32,11 +40,15 @@ impl DroppedPublish {
         match cause {
             Cause::Full | Cause::Deleted => return None,
             Cause::Unavailable if group == NO_QUEUE => return Some(DroppedPublish::NoMajority),
-            Cause::Unavailable => {}
+            Cause::Unavailable | Cause::TooLarge => {}
         }
 
         let view = router.metadata().projections().peek();
         let queue = view.queue_of_group(group)?;
+        if cause == Cause::TooLarge {
+            return Some(DroppedPublish::TooLarge { queue: Arc::clone(&queue.name), vhost: Arc::clone(&queue.vhost) });
+        }
+
         let record = queue.record();
         let must_arrive = record.durable && record.exclusive_owner.is_none() && !has_only_qos0_subscribers(queue);
         must_arrive.then(|| DroppedPublish::QueueUnavailable {

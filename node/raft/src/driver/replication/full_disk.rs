@@ -1,9 +1,10 @@
 //! A follower whose disk is nearly full stops accepting entries, because a failed write would end the process. The disk
-//! alarm alone is not enough: it blocks publishers, but does not stop a catch-up.
+//! alarm is not enough, nor is the leader's check of new messages: neither stops a catch-up.
 //!
 //! A follower that is catching up stops earlier still, before it triggers the disk alarm and so blocks the publishers
 //! of the whole cluster. It continues only if its group has no majority without it, because otherwise nobody could
-//! drain the queue.
+//! drain the queue. All that a learner receives is a catch-up, however young: a conversion has only just written the
+//! entries that hold an old backlog.
 
 use warren_proto::batch::Batch;
 use warren_proto::peer::{RaftEntry, RaftMessage};
@@ -61,8 +62,8 @@ impl DiskGuard {
         let bytes = size(&append.entries);
         let committed = append.entries.last().filter(|last| last.index <= append.commit);
         let batch = committed.and_then(|last| Batch::parse(last.data.clone()).ok());
-        let is_catch_up =
-            batch.is_some_and(|batch| replica.now_ms(shared).saturating_sub(batch.ts_ms()) > CATCH_UP_AGE_MS);
+        let is_old = batch.is_some_and(|batch| replica.now_ms(shared).saturating_sub(batch.ts_ms()) > CATCH_UP_AGE_MS);
+        let is_catch_up = is_old || !is_voter(replica);
         if has_disk_room(replica, bytes, 0, is_catch_up, shared) {
             return false;
         }
@@ -84,7 +85,7 @@ pub(in crate::driver) fn has_room_for_state(
     state_len: u64,
     shared: &Shared,
 ) -> bool {
-    has_disk_room(replica, state_len as usize, 0, false, shared)
+    has_disk_room(replica, state_len as usize, 0, !is_voter(replica), shared)
 }
 
 pub(in crate::driver) fn has_room_to_stage(
@@ -113,5 +114,9 @@ fn has_disk_room(
 fn is_needed_for_majority(replica: &Replica<impl StateMachine>, shared: &Shared) -> bool {
     let voters = || replica.state.membership.voters();
     let others_up = voters().filter(|m| m.uid != replica.me && !shared.down.contains(&m.node)).count();
-    voters().any(|m| m.uid == replica.me) && others_up <= voters().count() / 2
+    is_voter(replica) && others_up <= voters().count() / 2
+}
+
+fn is_voter(replica: &Replica<impl StateMachine>) -> bool {
+    replica.state.membership.voters().any(|m| m.uid == replica.me)
 }

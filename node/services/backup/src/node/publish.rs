@@ -196,6 +196,7 @@ impl Node {
         match failure {
             None => Ok(()),
             Some(Cause::Full) => Err(Error::Rejected),
+            Some(Cause::TooLarge) => Err(Error::TooLargeForDisk),
             Some(Cause::Deleted | Cause::Unavailable) => Err(Error::NoLeader),
         }
     }

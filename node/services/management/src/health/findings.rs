@@ -51,6 +51,8 @@ pub enum Problem {
     TablesDiverged,
     /// The cluster lacks nodes that a node's configuration names or counts.
     MissingNodes,
+    /// Messages wait, because a node's disk has no room for them.
+    NoRoomForMessages,
     /// A node's disk is much slower than its peers'.
     SlowDisk,
     /// Two running nodes have no direct link.
@@ -143,7 +145,7 @@ pub enum Problem {
 
 impl Problem {
     /// All problems. The metrics always have a sample for each one, even if it has no finding.
-    pub const ALL: [Problem; 53] = [
+    pub const ALL: [Problem; 54] = [
         Problem::NoMetadataLeader,
         Problem::Alarm,
         Problem::Unavailable,
@@ -153,6 +155,7 @@ impl Problem {
         Problem::SeparateCluster,
         Problem::TablesDiverged,
         Problem::MissingNodes,
+        Problem::NoRoomForMessages,
         Problem::SlowDisk,
         Problem::LinkDown,
         Problem::SoleRelay,
@@ -211,6 +214,7 @@ impl Problem {
             Problem::SeparateCluster => "separate_cluster",
             Problem::TablesDiverged => "tables_diverged",
             Problem::MissingNodes => "missing_nodes",
+            Problem::NoRoomForMessages => "no_room_for_messages",
             Problem::SlowDisk => "slow_disk",
             Problem::LinkDown => "link_down",
             Problem::SoleRelay => "sole_relay",

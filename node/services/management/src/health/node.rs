@@ -67,6 +67,8 @@ pub(crate) struct Signs {
     pub abandonment: Option<Abandonment>,
     /// Catching up and repairing wait for disk space.
     pub lacks_room: bool,
+    /// The nodes whose disks hold back messages for queues that it leads, each with the group id of one such queue.
+    pub disk_shortages: Vec<(u64, u64)>,
     /// The groups whose replica has damaged entries.
     pub damaged: BTreeSet<u64>,
     /// Since when its stop hook has been running, in ms of cluster time.
@@ -109,6 +111,9 @@ impl Signs {
             abandonment: broker.service::<AbandonedSubscriptions>().warning(),
             stopping_since: broker.maintenance().stopping_since(),
             left_behind: left_behind(broker),
+            disk_shortages: (broker.queue_hosts().disk_shortages().iter())
+                .map(|shortage| (shortage.node.0, shortage.group.0))
+                .collect(),
             lacks_room: broker.lacks_room_to_catch_up(),
             damaged: broker.repairs().damaged_groups().iter().map(|group| group.0).collect(),
         }

@@ -212,6 +212,18 @@ fn a_queue_is_named_only_to_those_who_see_it_and_is_quoted_for_the_shell() {
 }
 
 #[test]
+fn a_disk_that_holds_back_another_leaders_messages_is_named() {
+    let mut nodes = nodes(3, &[]);
+    let full = nodes[2].id;
+    nodes[0].facts.as_mut().unwrap().signs.disk_shortages = vec![(full.0, 7)];
+    let expected = [nodes[2].name.clone()];
+
+    let findings = Health::new(nodes, Vec::new(), Vec::new()).findings();
+    let named: Vec<_> = findings.iter().map(|finding| (finding.problem.name(), &finding.nodes[..])).collect();
+    assert_eq!(named, [("no_room_for_messages", &expected[..])]);
+}
+
+#[test]
 fn disks_that_are_all_slow_are_named_and_fail_no_check() {
     let mut nodes = nodes(3, &[]);
     nodes.iter_mut().for_each(|node| node.facts.as_mut().unwrap().signs.slow_write_ms = Some(700));

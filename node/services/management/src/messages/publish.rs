@@ -59,6 +59,7 @@ pub async fn publish(broker: &Arc<Broker>, caller: &Context, publication: Public
         None => Ok(outcome.unroutable.is_empty()),
         Some(Cause::Deleted) => Ok(false),
         Some(Cause::Full) => Err(invalid("the message was rejected: check the queue limits")),
+        Some(Cause::TooLarge) => Err(invalid("the message was rejected: it is too large for a disk of a queue")),
         Some(Cause::Unavailable) => Err(Error::new(Code::Timeout, "the message was rejected: a queue is unavailable")),
     }
 }

@@ -93,7 +93,8 @@ impl Acks {
     }
 
     fn nack(&mut self, token: Token) {
-        let full = self.rejections.get(&token).into_iter().flatten().any(|failure| failure.cause == Cause::Full);
+        let mut failures = self.rejections.get(&token).into_iter().flatten();
+        let full = failures.any(|failure| matches!(failure.cause, Cause::Full | Cause::TooLarge));
         self.resolve(token, if full { Reason::QUOTA_EXCEEDED } else { Reason::IMPLEMENTATION_SPECIFIC_ERROR });
     }
 

@@ -4,6 +4,7 @@ mod lossy_link;
 mod order;
 mod recovery;
 mod restart;
+mod room;
 
 use std::time::Duration;
 

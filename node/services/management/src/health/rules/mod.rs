@@ -36,6 +36,7 @@ impl Health {
             rules.host_names(node);
             rules.clock(node);
             rules.scrapes(node);
+            rules.disk_shortage(node);
             rules.replicas(node);
             rules.outboxes(node);
         }

@@ -36,6 +36,22 @@ impl Rules<'_> {
         }
     }
 
+    /// Collects what the leaders on all nodes say of this node's disk.
+    pub(super) fn disk_shortage(&mut self, node: &Node) {
+        let shortages = self.health.nodes.iter().filter_map(Node::signs).flat_map(|signs| &signs.disk_shortages);
+        let waiting: Vec<u64> = shortages.filter(|(short, _)| *short == node.id.0).map(|(_, group)| *group).collect();
+        if waiting.is_empty() {
+            return;
+        }
+
+        let name = &node.name;
+        let queues = self.groups(|group| waiting.contains(&group.group.0));
+        let reason = format!("The disk of node {name} has no room for new messages, so they wait at their senders.");
+        let remedy = "Consume or purge backlogs, or enlarge the disk. See what fills it:";
+        let command = format!("warren diagnostics -n {name} list_disk_usage");
+        self.add(Problem::NoRoomForMessages, &[node], &queues, reason, remedy, command);
+    }
+
     pub(super) fn slow_writes(&mut self) {
         let others = self.health.nodes.iter().filter(|node| !node.has_slow_disk());
         let slow: Vec<(&Node, u64)> = others.filter_map(|node| Some((node, node.signs()?.slow_write_ms?))).collect();
