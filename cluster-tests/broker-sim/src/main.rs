@@ -52,6 +52,7 @@ mod routes;
 mod run;
 mod script_plans;
 mod scripts;
+mod shared_bodies;
 mod standby;
 mod sweep;
 mod system;
@@ -76,8 +77,6 @@ use scripts::Script;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Begins the verdict of a run that has met a known fault of the broker. A sweep counts these runs apart.
-const EXPECTED_FAILURE: &str = "FAILED AS EXPECTED:";
 /// Unoptimised futures are large.
 const STACK_BYTES: usize = 64 << 20;
 
@@ -138,12 +137,8 @@ impl Run {
         let (hash, violation) = trace::summary();
         let seed = self.seed;
         let seconds = system::now() / 1000;
-        let run::Stats { faults, struck, confirmed, probes, excused, filled, known_fault } = stats;
-        let verdict = match (known_fault, &violation) {
-            (None, None) => "passed".into(),
-            (None, Some(violation)) => format!("FAILED: {violation}"),
-            (Some(fault), _) => format!("{EXPECTED_FAILURE} {fault}"),
-        };
+        let run::Stats { faults, struck, confirmed, probes, excused, filled } = stats;
+        let verdict = violation.as_ref().map_or_else(|| "passed".to_owned(), |violation| format!("FAILED: {violation}"));
         let struck: String = struck.iter().map(|(fault, count)| format!(" struck.{fault}={count}")).collect();
         let excused: String = excused.iter().map(|(loss, count)| format!(" excused.{loss:?}={count}")).collect();
         let filled: String = filled.iter().map(|buffer| format!(" filled.{buffer}")).collect();
@@ -151,7 +146,7 @@ impl Run {
             "seed={seed} hash={hash:016x} seconds={seconds} faults={faults} confirmed={confirmed} probes={probes}\
              {struck}{excused}{filled} {verdict}"
         );
-        violation.is_none() && known_fault.is_none()
+        violation.is_none()
     }
 
     /// The run has a new thread, since a thread draws the keys of its hash maps only once.

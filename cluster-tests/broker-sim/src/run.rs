@@ -48,8 +48,6 @@ pub struct Stats {
     pub excused: BTreeMap<Loss, usize>,
     /// The buffers that were full at some time, if they were small.
     pub filled: BTreeSet<&'static str>,
-    /// The known fault of the broker that is the run's only failure.
-    pub known_fault: Option<&'static str>,
 }
 
 struct Run {
@@ -93,7 +91,6 @@ pub fn run(
         struck: run.faults.struck.clone(),
         probes: run.world.probes_amid_faults.get(),
         filled: run.filled.clone(),
-        known_fault: known_fault(&run.world),
         ..Stats::default()
     };
     for ledger in run.world.ledgers.borrow().iter() {
@@ -105,14 +102,6 @@ pub fn run(
     // The process ends here, and destructors would only add to the trace.
     std::mem::forget(run);
     stats
-}
-
-fn known_fault(world: &World) -> Option<&'static str> {
-    let (_, violation) = trace::summary();
-    let violation = violation?;
-    // The broker promotes new replicas one by one, so for a moment a queue needs both of two voters.
-    let is_stranded = conversions::stranded(world).iter().any(|queue| violation.contains(queue));
-    is_stranded.then_some("a queue lost one of its first two voters")
 }
 
 impl Run {

@@ -67,8 +67,6 @@ struct Totals {
     skipped: u64,
     with_standby: u64,
     failed: u64,
-    /// The seeds that have met a known fault.
-    failed_as_expected: Vec<u64>,
     simulated_s: u64,
     faults: u64,
     confirmed: u64,
@@ -123,9 +121,6 @@ impl Sweep {
              {simulated_s} simulated seconds ({pace:.0} for each processor second), {faults} faults, \
              {confirmed} confirmed messages, {probes} messages of bystanders amid faults"
         );
-        if !totals.failed_as_expected.is_empty() {
-            println!("failed as expected, for a known fault: {:?}", totals.failed_as_expected);
-        }
         for (cause, count) in excused {
             println!("excused as {cause}: {count}");
         }
@@ -177,9 +172,7 @@ impl Sweep {
         if let Some(pairs) = &mut totals.pairs {
             pairs.record(&plan, |fault| field(&format!("struck.{fault}=")) > 0);
         }
-        if line.contains(crate::EXPECTED_FAILURE) {
-            totals.failed_as_expected.push(seed);
-        } else if !line.ends_with(" passed") {
+        if !line.ends_with(" passed") {
             totals.failed += 1;
             println!("{line}\n  replay: {}", command_line(&arguments));
         }

@@ -24,12 +24,6 @@ fn passes_on_both_hosts(script: &str) {
     passes(&format!("run 1 --script {script} --replicas 1"));
 }
 
-/// For a script that a known fault of the broker fails. Mending the fault turns the call into `passes`.
-fn fails_as_expected(script: &str, sign: &str) {
-    let outcome = simulate(&format!("run 1 --script {script}"));
-    assert!(outcome.as_ref().is_err_and(|line| line.contains(sign)), "{outcome:?}");
-}
-
 #[test]
 fn seeds_from_5() {
     passes("sweep --from 5 --count 12 --jobs 1");
@@ -58,8 +52,8 @@ fn seeds_whose_clients_fill_small_disks() {
 }
 
 #[test]
-fn known_fault_a_queue_needs_its_first_new_replica() {
-    fails_as_expected("replica-lost-in-conversion", "has no leader");
+fn a_queue_outlasts_the_disk_of_its_first_new_replica() {
+    passes("run 1 --script replica-lost-in-conversion");
 }
 
 #[test]
