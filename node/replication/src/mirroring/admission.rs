@@ -1,105 +1,27 @@
-//! Admits the conversions that only the default asks for.
+//! Admits the copies that conversions and new members make, so that they set off no alarm.
 //!
-//! No operator has planned for them, so they must not set off an alarm. One begins only while three nodes are in
-//! service, and all nodes in service have room for a copy beside those that are under way anywhere in the cluster. A
-//! queue that does not fit keeps its one copy, and each scan considers it again. In a smaller cluster a queue is
-//! converted only for a standby and stays on its node, so no other node needs room.
+//! Each node that gets a copy must have [room](super::room) for it, beside the copies that are under way anywhere in the
+//! cluster. Other nodes need none. A queue that does not fit stays as it is, with all its replicas, and its record says
+//! what it waits for. It holds no turn meanwhile, and each scan considers it again.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
-use std::time::Duration;
-
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
-use warren_env::time::Instant;
-use warren_metastore::records::{Handover, Queue};
+use warren_cluster::metadata::WriteError;
+use warren_metastore::records::{Conversion, Handover, Queue, Shortage};
 use warren_proto::ids::{GroupId, NodeId};
 
+use super::Mirroring;
+use super::bodies::Held;
 use super::memory::Extent;
-use super::{Mirroring, SCAN_INTERVAL};
-use crate::placement::REDUNDANT;
-use crate::placement::planner::State;
+use super::room::{Claim, Room, Rooms, check};
+use crate::placement::planner::{Group, Node, State};
 
-const ROOM: Method<(), Report> = Method::new("placement/room", Codec::EMPTY, Codec::JSON);
-const ROOM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Free bytes above a node's limit that conversions leave to its clients.
-const DISK_MARGIN: u64 = 64 << 20;
-/// Conversions leave a tenth of the memory watermark to clients.
-const MEMORY_MARGIN_DIVISOR: u64 = 10;
 /// A log may take this many times its live bytes until it is compacted.
-const DISK_FACTOR: u64 = 2;
-/// An allowance for the headers and the log's framing of a message, which a queue's count of bytes leaves out.
+const LOG_FACTOR: u64 = 2;
+/// An allowance for the headers and the framing of a message, which a queue's count of bytes leaves out.
 const MESSAGE_OVERHEAD: u64 = 256;
 /// The memory of an empty replica, rounded up.
 const REPLICA_MEMORY: u64 = 32 << 10;
-const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
-/// Bytes of disk space and of memory on one node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct ConversionRoom {
-    disk: u64,
-    memory: u64,
-}
-
-impl ConversionRoom {
-    fn holds(self, need: ConversionRoom) -> bool {
-        // An empty queue needs no disk space, but is not converted on a node that has none to spare.
-        need.disk < self.disk && need.memory < self.memory
-    }
-
-    fn plus(self, other: ConversionRoom) -> ConversionRoom {
-        ConversionRoom { disk: self.disk.saturating_add(other.disk), memory: self.memory.saturating_add(other.memory) }
-    }
-}
-
-/// A node's reply.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Report {
-    /// What it can spare.
-    spare: ConversionRoom,
-    /// What its admitted conversions may take on each node.
-    claimed: ConversionRoom,
-}
-
-/// What the fullest node can spare once all claims are met.
-fn unclaimed(reports: &[Report]) -> ConversionRoom {
-    let claimed = reports.iter().fold(ConversionRoom::default(), |sum, report| sum.plus(report.claimed));
-    let least = |of: fn(ConversionRoom) -> u64| {
-        reports.iter().map(|report| of(report.spare)).min().unwrap_or_default().saturating_sub(of(claimed))
-    };
-    ConversionRoom { disk: least(|room| room.disk), memory: least(|room| room.memory) }
-}
-
-/// The conversions that this node has admitted.
-#[derive(Default)]
-pub(super) struct Admissions {
-    claims: Mutex<BTreeMap<GroupId, ConversionRoom>>,
-    /// Locked throughout an admission, so that two queues of this node do not refuse each other.
-    survey: tokio::sync::Mutex<Survey>,
-}
-
-#[derive(Default)]
-struct Survey {
-    /// `None` if too few nodes were in service.
-    room: Option<ConversionRoom>,
-    taken_at: Option<Instant>,
-    warned_at: Option<Instant>,
-}
-
-/// A reservation of room for a queue's new replicas. Dropping the claim frees that room.
-pub(super) struct Claim<'a> {
-    admissions: &'a Admissions,
-    group: GroupId,
-}
-
-impl Drop for Claim<'_> {
-    fn drop(&mut self) {
-        self.admissions.claims.lock().remove(&self.group);
-    }
-}
-
-/// Whether a conversion may begin.
+/// Whether copies may begin.
 pub(super) enum Admission<'a> {
     Granted(Claim<'a>),
     /// The room is gone since the last survey, perhaps to a claim that was made at the same moment.
@@ -107,99 +29,130 @@ pub(super) enum Admission<'a> {
     Refused,
 }
 
+/// The size of one copy of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Size {
+    messages: u64,
+    bytes: u64,
+    memory: u64,
+}
+
+impl Size {
+    /// The room for a copy on a node that has the `held` part of the bodies already.
+    fn need(self, side: Handover, held: Held) -> Room {
+        let bytes = held.rest_of(self.bytes) + self.messages * MESSAGE_OVERHEAD;
+        Room { disk: if side == Handover::ToLog { LOG_FACTOR * bytes } else { bytes }, memory: self.memory }
+    }
+}
+
+/// The copies that a queue is to get.
+struct Copies {
+    /// This node, if it copies the queue between its classic store and its log.
+    local: Option<NodeId>,
+    group: Group,
+    nodes: Vec<Node>,
+    /// The members that the queue lacks.
+    missing: usize,
+}
+
+impl Copies {
+    /// Chooses the nodes, and returns what each of them needs.
+    fn place(&self, free: &Rooms, need_on: impl Fn(NodeId) -> Room) -> Result<Rooms, Shortage> {
+        let fits = |node: NodeId| check(free, node, need_on(node));
+        self.local.map_or(Ok(()), fits)?;
+
+        // Nodes that are down or drained count as wanted, because they will return.
+        let is_eligible = |node: &&Node| {
+            node.state != State::Leaving
+                && !self.group.members.contains(&node.id)
+                && !self.group.barred.contains(&node.id)
+        };
+        let wanted = self.missing.min(self.nodes.iter().filter(is_eligible).count());
+        let mut roomy = Vec::from_iter(self.nodes.iter().filter(|node| fits(node.id).is_ok()).cloned());
+        let chosen = self.group.clone().grow_to(self.group.members.len() + wanted, &mut roomy);
+
+        // A queue with one copy gets two more or none, since it would depend on a single new member.
+        let least = wanted.min(if self.group.members.len() == 1 { 2 } else { 1 });
+        if chosen.len() < least {
+            let lacking = self.group.candidates(&self.nodes).find_map(|node| fits(node.id).err());
+            return Err(lacking.unwrap_or(Shortage::Nodes));
+        }
+        Ok(self.local.into_iter().chain(chosen).map(|node| (node, need_on(node))).collect())
+    }
+}
+
 impl Mirroring {
-    /// Registers the peer calls that admit conversions on this node.
-    pub fn register_calls(self: &Arc<Self>, calls: &PeerCalls) {
-        ROOM.serve(calls, self, |mirroring, ()| async move { Ok(mirroring.report(None).await) });
+    /// Decides on the copies that a queue of this node needs on one `side`, with those of its `missing` members.
+    pub(super) async fn admit(&self, queue: &Queue, side: Handover, missing: usize) -> Admission<'_> {
+        let Some(size) = self.size_of(queue, side).await else { return Admission::Refused };
+        let free = self.room_for(queue.group).await;
+        let copies = Copies {
+            local: (side == Handover::ToStore || !queue.location().is_group()).then_some(self.me),
+            group: self.placer.model_group(queue),
+            nodes: self.placer.nodes_for_one_queue(),
+            missing: if side == Handover::ToLog { missing } else { 0 },
+        };
+
+        // Finding out which bodies the nodes have takes reads and calls, so it is done only if it could matter.
+        let mut placed = copies.place(&free, |_| size.need(side, Held::default()));
+        if matches!(placed, Err(Shortage::Disk(_))) {
+            let held = self.held_bodies(queue, side, size).await;
+            placed = copies.place(&free, |node| size.need(side, held.get(&node).copied().unwrap_or_default()));
+        }
+
+        let shortage = placed.as_ref().err().copied();
+        let admission = match placed {
+            Ok(needs) if needs.is_empty() => Admission::Refused,
+            Ok(needs) => match self.claim(queue.group, side, needs).await {
+                Some(claim) => Admission::Granted(claim),
+                None => return Admission::Contended,
+            },
+            Err(_) => Admission::Refused,
+        };
+
+        // A write that fails is repeated after the next scan.
+        if shortage != queue.conversion().waits_for
+            && self.record_shortage(queue.group, shortage).await.is_ok()
+            && let Some(shortage) = shortage
+        {
+            let Room { disk, memory } = size.need(side, Held::default());
+            let waits_for = self.describe_shortage(shortage);
+            tracing::warn!(queue = %queue.name, vhost = %queue.vhost, waits_for, disk, memory, "conversion is not admitted yet");
+        }
+        admission
     }
 
-    /// Decides on a queue in this node's classic store.
-    pub(super) async fn admit(&self, queue: &Queue) -> Admission<'_> {
+    /// Writes into a queue's record what it waits for, so that every node can show it.
+    pub(super) async fn record_shortage(&self, group: GroupId, waits_for: Option<Shortage>) -> Result<(), WriteError> {
+        let Some(stored) = self.metadata.queue_of_group(group) else { return Ok(()) };
+        let queue = stored.with_conversion(Conversion { waits_for, ..stored.conversion() });
+        self.metadata.write(queue.update(stored.mod_revision)).await.map(drop)
+    }
+
+    /// Names what a queue waits for, such as "disk space on w3@host3".
+    pub fn describe_shortage(&self, shortage: Shortage) -> String {
+        match shortage {
+            Shortage::Disk(node) => format!("disk space on {}", self.queue_transport.name_of(node)),
+            Shortage::Memory(node) => format!("memory on {}", self.queue_transport.name_of(node)),
+            Shortage::Nodes => "more nodes in service".to_owned(),
+        }
+    }
+
+    /// `None` if the queue does not run here.
+    async fn size_of(&self, queue: &Queue, side: Handover) -> Option<Size> {
         let group = queue.group;
-        let mut survey = self.admissions.survey.lock().await;
-        let Some(need) = self.need_of(group).await else { return Admission::Refused };
-
-        // A recent survey is enough to refuse, so that thousands of waiting queues cost the peers one call per scan.
-        if survey.taken_at.is_none_or(|at| at.elapsed() >= SCAN_INTERVAL / 2) {
-            self.renew(&mut survey, group).await;
-        }
-        let Some(room) = survey.room else { return Admission::Refused };
-        if !room.holds(need) {
-            if survey.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                survey.warned_at = Some(Instant::now());
-                tracing::warn!(
-                    queue = %queue.name,
-                    vhost = %queue.vhost,
-                    needed_disk = need.disk,
-                    needed_memory = need.memory,
-                    spare_disk = room.disk,
-                    spare_memory = room.memory,
-                    "queue keeps one copy until all nodes have room for its replicas"
-                );
-            }
-            return Admission::Refused;
-        }
-
-        // Claim before asking again. Of two nodes that do so at once, at least one then sees the other's claim.
-        self.admissions.claims.lock().insert(group, need);
-        let claim = Claim { admissions: &self.admissions, group };
-        self.renew(&mut survey, group).await;
-        if survey.room.is_some_and(|room| room.holds(need)) { Admission::Granted(claim) } else { Admission::Contended }
-    }
-
-    /// What one replica of a queue takes. `None` if the queue does not run here.
-    async fn need_of(&self, group: GroupId) -> Option<ConversionRoom> {
-        let extent = Extent::of_source(Handover::ToLog, group, &self.classic, None).await.ok()?;
-        let (_, stats) = self.classic.stats(Some(&[group])).pop()?;
-        let bytes = extent.bytes + stats.dead_bytes + (extent.messages + stats.dead) * MESSAGE_OVERHEAD;
-        Some(ConversionRoom {
-            disk: DISK_FACTOR * bytes,
-            memory: REPLICA_MEMORY + extent.memory(Handover::ToLog) as u64,
-        })
-    }
-
-    /// Asks the nodes in service for the room that they have for `group`.
-    async fn renew(&self, survey: &mut Survey, group: GroupId) {
-        let nodes = self.placer.model_nodes(&HashMap::new());
-        let serving: Vec<NodeId> =
-            nodes.iter().filter(|node| node.state == State::Serving).map(|node| node.id).collect();
-        let peers: Vec<NodeId> = serving.iter().copied().filter(|node| *node != self.me).collect();
-
-        // With two of three nodes in service the queue would get two replicas, and then need both.
-        survey.room = None;
-        if !self.placer.has_nodes_for_replicas() {
-            survey.room = Some(unclaimed(&[self.report(Some(group)).await]));
-        } else if serving.len() >= REDUNDANT {
-            let mut reports = ROOM.ask_all(self.replicas.transport(), &peers, &(), ROOM_TIMEOUT).await;
-            if reports.len() == peers.len() {
-                reports.push(self.report(Some(group)).await);
-                survey.room = Some(unclaimed(&reports));
-            }
-        }
-        survey.taken_at = Some(Instant::now());
-    }
-
-    /// This node's report, without the claim of the queue `except`.
-    async fn report(&self, except: Option<GroupId>) -> Report {
-        // Read the claims first. A conversion that ends in between then counts twice, and not never.
-        let claimed = {
-            let claims = self.admissions.claims.lock();
-            let others = claims.iter().filter(|(group, _)| Some(**group) != except);
-            others.fold(ConversionRoom::default(), |sum, (_, need)| sum.plus(*need))
+        let (extent, messages, bytes) = if queue.location().is_group() {
+            let extent =
+                Extent::of_source(Handover::ToStore, group, &self.classic, self.own_member(queue)).await.ok()?;
+            // The log also keeps the queue's dead letters.
+            let (_, (kept, _)) = self.queues.inspect(&[group], |machine| machine.log_usage()).await.pop()?;
+            (extent, extent.messages, extent.bytes.max(kept))
+        } else {
+            let extent = Extent::of_source(Handover::ToLog, group, &self.classic, None).await.ok()?;
+            let (_, stats) = self.classic.stats(Some(&[group])).pop()?;
+            (extent, extent.messages + stats.dead, extent.bytes + stats.dead_bytes)
         };
-
-        // Measure the free space anew, since the disk alarm's last measurement can be seconds old.
-        let directory = self.config.queues_data.clone();
-        let measured = warren_env::blocking::spawn(move || warren_files::free_space(&directory).ok()).await;
-        let stats = self.alarms.stats();
-        let free = measured.ok().flatten().or(stats.disk_free).unwrap_or(u64::MAX);
-
-        let usable = stats.memory_limit - stats.memory_limit / MEMORY_MARGIN_DIVISOR;
-        let spare = ConversionRoom {
-            disk: stats.disk_above_limit(free).saturating_sub(DISK_MARGIN),
-            memory: usable.saturating_sub(stats.memory_used.unwrap_or_default()),
-        };
-        Report { spare: if self.alarms.own().is_empty() { spare } else { ConversionRoom::default() }, claimed }
+        Some(Size { messages, bytes, memory: REPLICA_MEMORY + extent.memory(side) as u64 })
     }
 }
 
@@ -207,16 +160,45 @@ impl Mirroring {
 mod tests {
     use super::*;
 
+    const NEED: Room = Room { disk: 100, memory: 1 };
+
+    /// Places a queue whose `members` are on the first nodes. Each node is a letter: `r` has room, `f` is full, and `d`
+    /// is down.
+    fn place(nodes: &str, members: u64, is_local: bool, missing: usize) -> Result<Vec<u64>, Shortage> {
+        let nodes = || (1..).map(NodeId).zip(nodes.chars());
+        let node = |(id, letter)| {
+            let state = if letter == 'd' { State::Down } else { State::Serving };
+            Node { id, state, room: u64::MAX, lacking_bytes: 0, load: 0, has_slow_disk: false }
+        };
+        let room = |(id, letter)| (id, Room { disk: if letter == 'r' { 1000 } else { 10 }, memory: 1000 });
+
+        let group = Group { members: (1..=members).map(NodeId).collect(), ..Group::default() };
+        let copies =
+            Copies { local: is_local.then_some(NodeId(1)), group, nodes: nodes().map(node).collect(), missing };
+        let needs = copies.place(&nodes().filter(|(_, letter)| *letter != 'd').map(room).collect(), |_| NEED)?;
+        Ok(needs.keys().map(|node| node.0).collect())
+    }
+
     #[test]
-    fn the_fullest_node_must_hold_the_claims_of_all_nodes() {
-        let room = |disk, memory| ConversionRoom { disk, memory };
-        let reports = [
-            Report { spare: room(1000, 50), claimed: room(100, 10) },
-            Report { spare: room(400, 90), claimed: room(200, 0) },
-        ];
-        let left = unclaimed(&reports);
-        assert_eq!(left, room(100, 40));
-        assert!(left.holds(room(99, 39)) && !left.holds(room(101, 1)) && !left.holds(room(1, 41)));
-        assert!(!room(0, 40).holds(room(0, 1)));
+    fn only_the_nodes_that_get_a_copy_need_room() {
+        assert_eq!(place("rfrdr", 1, true, 2), Ok(vec![1, 3, 5]));
+        assert_eq!(place("frr", 1, false, 2), Ok(vec![2, 3]));
+        assert_eq!(place("rff", 3, true, 0), Ok(vec![1]));
+        assert_eq!(place("frr", 3, true, 0), Err(Shortage::Disk(NodeId(1))));
+    }
+
+    #[test]
+    fn one_copy_gets_a_single_new_member_only_if_no_more_are_wanted() {
+        assert_eq!(place("rrf", 1, true, usize::MAX), Err(Shortage::Disk(NodeId(3))));
+        assert_eq!(place("rrd", 1, true, 2), Err(Shortage::Nodes));
+        assert_eq!(place("rrf", 1, true, 1), Ok(vec![1, 2]));
+        assert_eq!(place("rr", 1, true, usize::MAX), Ok(vec![1, 2]));
+        assert_eq!(place("r", 1, true, usize::MAX), Ok(vec![1]));
+    }
+
+    #[test]
+    fn a_replicated_queue_gets_the_members_that_fit() {
+        assert_eq!(place("rrrfr", 3, false, usize::MAX), Ok(vec![5]));
+        assert_eq!(place("rrrf", 3, false, usize::MAX), Err(Shortage::Disk(NodeId(4))));
     }
 }
