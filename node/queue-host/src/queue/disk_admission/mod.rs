@@ -13,17 +13,14 @@ use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use warren_env::time::Instant;
 use warren_metastore::records::QueueKind;
-use warren_proto::batch::MIN_SHARED_BYTES;
 use warren_proto::ids::GroupId;
-use warren_proto::message::annotations::body_id;
-use warren_queues::outbox::Stamp;
 use warren_queues::quorum::MV11;
 use warren_raft::machine::Role;
 
 pub use self::ledger::Shortage;
 use self::ledger::{Class, Ledger, Need, Verdict};
 use super::hosts::QueueHosts;
-use super::put::Mark;
+use crate::body_id;
 use crate::queue_rpc::protocol::{NO_TERM, QueueEvent, QueueItem, QueueRequest, QueuedMessage, ToQueue, ToSession};
 
 /// What a store and a snapshot write for a message besides its content, roughly.
@@ -134,15 +131,8 @@ fn add_items(need: &mut Need, items: &[QueueItem], shares_bodies: bool) {
 #[inline]
 fn add_message(need: &mut Need, QueuedMessage { head, body, .. }: &QueuedMessage, shares_bodies: bool) {
     need.bytes += MESSAGE_OVERHEAD + head.len() as u64;
-    let id = if shares_bodies && body.len() >= MIN_SHARED_BYTES { body_id(without_prefixes(head)) } else { None };
-    match id {
+    match body_id::of_publish(head, body).filter(|_| shares_bodies) {
         Some(id) => need.shared_bodies.push((id, body.len() as u64)),
         None => need.bytes += body.len() as u64,
     }
-}
-
-/// A head without the stamp of an outbox and the mark of a put.
-fn without_prefixes(head: &[u8]) -> &[u8] {
-    let (_, head) = Stamp::split(head);
-    Mark::split(head).map_or(head, |(_, head)| head)
 }

@@ -120,3 +120,27 @@ fn is_needed_for_majority(replica: &Replica<impl StateMachine>, shared: &Shared)
 fn is_voter(replica: &Replica<impl StateMachine>) -> bool {
     replica.state.membership.voters().any(|m| m.uid == replica.me)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::driver::mem_store::MemStore;
+    use crate::driver::tests::fixture;
+    use crate::log_store::MemberRole;
+
+    #[test]
+    fn at_the_limit_of_the_alarm_a_voter_takes_new_entries_and_a_learner_does_not() {
+        let (mut replica, mut shared) = fixture::follower();
+        let store = MemStore::new();
+        store.set_at_limit(true);
+        shared.store = Arc::new(store);
+        let entry = RaftEntry { index: 1, data: vec![0; 1 << 20].into(), ..Default::default() };
+        let append = RaftMessage { entries: vec![entry], ..Default::default() };
+        assert!(!DiskGuard::default().drops_append(&replica, &append, &shared));
+
+        replica.state.membership.members[0].role = MemberRole::Promotable { target: 0 };
+        assert!(DiskGuard::default().drops_append(&replica, &append, &shared));
+    }
+}
