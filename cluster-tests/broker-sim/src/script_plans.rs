@@ -32,6 +32,7 @@ impl Script {
             Script::CutOffMinority => plan.on_legacy_store(PartitionHandling::Ignore),
             Script::PausedMinority => plan.on_legacy_store(PartitionHandling::PauseMinority),
             Script::ZonesFail => Plan { zones: zones::LAYOUT, ..plan },
+            Script::ConvertedFanOut => Plan { disk_sizes: DiskSizes([64; HOSTS.len()]), ..plan },
             Script::DefaultReplicasAfterUpgrade => Plan { upgrade: Some(Upgrade::Khepri), ..plan },
             Script::DeadLettersOnSmallDisks => Plan { disk_sizes: DiskSizes([64; HOSTS.len()]), ..plan },
             Script::SmallFollower => {

@@ -115,6 +115,8 @@ pub enum Script {
     DefaultReplicasAfterUpgrade,
     /// A queue that is getting its replicas outlasts the disk of a new one
     ReplicaLostInConversion,
+    /// Queues with common bodies are converted in both directions on small disks, and each body stays stored once
+    ConvertedFanOut,
     /// Dead letters for three queues wait in their source while the disks have no room for them
     DeadLettersOnSmallDisks,
     /// A follower's small disk refuses or holds back messages, settlements pass them, and delayed messages drain
@@ -344,6 +346,7 @@ impl Script {
             Script::ChainOfRelays => chain_of_relays(&world).await,
             Script::LateRemovalOfMirror => late_removal_of_mirror(&world).await,
             Script::DefaultReplicasAfterUpgrade => crate::default_replicas::after_upgrade(&world).await,
+            Script::ConvertedFanOut => crate::default_replicas::shared_backlog(&world).await,
             Script::ReplicaLostInConversion => crate::default_replicas::replica_lost(&world).await,
             Script::DeadLettersOnSmallDisks => crate::workloads::hoard::scripts::dead_letters(&world).await,
             Script::SmallFollower => crate::workloads::hoard::scripts::small_follower(&world).await,

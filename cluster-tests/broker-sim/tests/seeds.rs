@@ -52,6 +52,11 @@ fn seeds_whose_clients_fill_small_disks() {
 }
 
 #[test]
+fn common_bodies_stay_shared_through_conversions() {
+    passes("run 1 --script converted-fan-out");
+}
+
+#[test]
 fn a_queue_outlasts_the_disk_of_its_first_new_replica() {
     passes("run 1 --script replica-lost-in-conversion");
 }
