@@ -238,7 +238,7 @@ impl BodyTable {
 }
 
 fn subtract(stored: &mut BTreeMap<u32, u64>, segment: u32, key: BodyKey) {
-    let bytes = stored.get_mut(&segment).expect("the segment of each place is counted");
+    let bytes = stored.entry(segment).or_default();
     *bytes -= u64::from(key.length);
     if *bytes == 0 {
         stored.remove(&segment);
