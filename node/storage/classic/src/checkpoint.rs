@@ -10,10 +10,11 @@ use bincode::{Decode, Encode};
 use crc32c::crc32c;
 use warren_files::stats::{Counted, INDEX_READS, INDEX_WRITES};
 use warren_files::{self as fs, File};
+use warren_proto::batch::BodyKey;
 
 use crate::directory::{self, Directory, Part, SegmentId};
 use crate::error::{Result, at};
-use crate::record::Summary;
+use crate::record::{BodyId, Summary};
 use crate::segment::{self, Location};
 
 /// Changes with these files' types and with the format of segments.
@@ -30,11 +31,21 @@ pub(crate) struct Checkpoint {
     frames: Vec<(u32, u32)>,
     /// Their summaries, one after the other.
     summaries: Vec<u8>,
+    /// The [keys](crate::body_keys) of its bodies, encoded. Earlier releases neither write nor read this last field.
+    body_keys: Vec<(BodyId, [u8; BodyKey::BYTES])>,
 }
 
 impl Checkpoint {
     pub fn new(bytes: u32) -> Self {
-        Checkpoint { bytes, frames: Vec::new(), summaries: Vec::new() }
+        Checkpoint { bytes, frames: Vec::new(), summaries: Vec::new(), body_keys: Vec::new() }
+    }
+
+    /// Reads a checkpoint of this release or an earlier one.
+    pub fn load(path: &Path) -> Option<Self> {
+        load(path).or_else(|| {
+            let (bytes, frames, summaries) = load(path)?;
+            Some(Checkpoint { bytes, frames, summaries, body_keys: Vec::new() })
+        })
     }
 
     /// The checkpoint of a segment that is no longer written, rebuilt if need be.
@@ -52,7 +63,7 @@ impl Checkpoint {
         let records = directory.path(segment, Part::Records);
         let path = directory.path(segment, Part::Checkpoint);
         let bytes = fs::metadata(&records).map_err(at(&records))?.len;
-        match load::<Checkpoint>(&path) {
+        match Checkpoint::load(&path) {
             Some(checkpoint) if u64::from(checkpoint.bytes) == bytes => return Ok(checkpoint),
             Some(checkpoint) if u64::from(checkpoint.bytes) > bytes => shortened(&checkpoint, bytes)?,
             Some(_) | None => {}
@@ -72,6 +83,16 @@ impl Checkpoint {
             self.frames.push((location.offset, location.len));
             self.summaries.extend_from_slice(&record[..summary.encoded_len()]);
         }
+    }
+
+    pub fn add_body_key(&mut self, id: BodyId, key: BodyKey) {
+        let mut encoded = [0; BodyKey::BYTES];
+        key.encode(&mut &mut encoded[..]);
+        self.body_keys.push((id, encoded));
+    }
+
+    pub fn body_keys(&self) -> impl Iterator<Item = (BodyId, BodyKey)> {
+        self.body_keys.iter().filter_map(|(id, encoded)| Some((*id, BodyKey::take(&mut &encoded[..])?)))
     }
 
     pub fn records(&self, segment: SegmentId) -> impl Iterator<Item = (Location, Summary<'_>)> {

@@ -8,7 +8,7 @@ use crate::checkpoint::{Checkpoint, MessageCounts};
 use crate::directory::{Directory, Part, SegmentId};
 use crate::error::Result;
 use crate::record::Summary;
-use crate::{checkpoint, removals};
+use crate::removals;
 
 /// How the recovered queues differ from what the last process had.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl Corruption {
     pub(crate) fn missing(&mut self, directory: &Directory, segment: SegmentId) -> Result<()> {
         let path = directory.path(segment, Part::Records);
         tracing::error!(path = %path.display(), "classic queue segment is missing");
-        match checkpoint::load(&directory.path(segment, Part::Checkpoint)) {
+        match Checkpoint::load(&directory.path(segment, Part::Checkpoint)) {
             Some(checkpoint) => self.count_beyond(directory, segment, &checkpoint, 0)?,
             None => self.unattributed = true,
         }

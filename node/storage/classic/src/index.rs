@@ -6,6 +6,7 @@ use std::ops::Range;
 use rustc_hash::FxHashMap;
 use warren_proto::ids::GroupId;
 
+use crate::body_keys::BodyKeys;
 use crate::cache::Cache;
 use crate::checkpoint::MessageCounts;
 use crate::directory::SegmentId;
@@ -95,6 +96,8 @@ pub(crate) struct Usage {
 pub(crate) struct Index {
     queues: FxHashMap<GroupId, Blocks>,
     bodies: FxHashMap<BodyId, Body>,
+    /// The keys of some of `bodies`.
+    pub body_keys: BodyKeys,
     /// For a block that compaction has copied, its earlier places in segments that still exist.
     originals: FxHashMap<Location, Vec<Location>>,
     pub held: FxHashMap<GroupId, Held>,
@@ -132,11 +135,19 @@ impl Index {
         self.bodies.get_mut(&id).map(|body| body.references += 1).is_some()
     }
 
+    /// Whether another live message has the same body record as this one.
+    pub fn is_body_shared(&self, queue: GroupId, position: u64) -> bool {
+        let block = self.queues.get(&queue).and_then(|blocks| blocks.list.get(blocks.search(position)));
+        let id = block.filter(|block| block.live & bit(block.first, position) != 0).and_then(|block| block.body);
+        id.and_then(|id| self.bodies.get(&id)).is_some_and(|body| body.references > 1)
+    }
+
     fn release_body(&mut self, id: BodyId) {
         let Some(body) = self.bodies.get_mut(&id) else { return };
         body.references -= 1;
         if let Body { location, references: 0 } = *body {
             self.bodies.remove(&id);
+            self.body_keys.remove(id);
             self.cache.remove(Key::Body(id));
             self.account(location, location.len.into(), 0);
         }

@@ -8,11 +8,12 @@
 //!
 //! Durable messages are synced at once if a caller [waits for that](Store::after_writes), and otherwise within 200 ms.
 //!
-//! Classic queues do not use the Raft log's store, for two reasons. That store has to sync every write, and it cannot
-//! share a body between queues. `docs/internals/storage-format.md` describes the files.
+//! Classic queues do not use the Raft log's store, because that store has to sync every write.
+//! `docs/internals/storage-format.md` describes the files.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use real files, sockets and threads"))]
 
+mod body_keys;
 mod cache;
 mod checkpoint;
 mod compaction;

@@ -71,6 +71,10 @@ impl<'a> Reader<'a> {
             if location == Some(tried) {
                 if matches!(error, StoreError::Corrupt { .. }) {
                     self.shared.directory.quarantine(tried.segment);
+                    // Later messages with this body must store it anew.
+                    if let Key::Body(id) = key {
+                        self.shared.state.lock().index.body_keys.remove(id);
+                    }
                 }
                 return Err(error);
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
 use rustc_hash::FxHashMap;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::GroupId;
 use warren_queues::classic::Entry;
 
@@ -40,6 +41,7 @@ struct Found {
     index: Index,
     queues: BTreeMap<GroupId, FoundQueue>,
     bodies: FxHashMap<BodyId, Location>,
+    body_keys: FxHashMap<BodyId, BodyKey>,
     last_body: u64,
     corruption: Corruption,
 }
@@ -90,6 +92,7 @@ impl Found {
         let left = removals::load(directory, segment)?;
         self.index.segments.insert(segment, Usage { total: checkpoint.bytes.into(), ..Usage::default() });
 
+        self.body_keys.extend(checkpoint.body_keys());
         for (location, summary) in checkpoint.records(segment) {
             match summary {
                 Summary::Body(id) => {
@@ -169,7 +172,12 @@ impl Found {
         blocks.retain_mut(|(block, _)| {
             if let Some(id) = block.body.filter(|id| !self.index.share_body(*id)) {
                 match self.bodies.get(&id) {
-                    Some(location) => self.index.add_body(id, *location),
+                    Some(location) => {
+                        self.index.add_body(id, *location);
+                        if let Some(key) = self.body_keys.get(&id) {
+                            self.index.body_keys.insert(id, *key);
+                        }
+                    }
                     None => {
                         block.live = 0;
                         self.index.note_removal(block);

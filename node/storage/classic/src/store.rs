@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use warren_env::time::Instant;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::GroupId;
+use warren_proto::message::annotations::body_id;
 use warren_queues::MsgIds;
 
 use crate::checkpoint::{self, CleanShutdown};
@@ -171,7 +173,7 @@ impl Store {
     }
 
     /// Adds a body, or shares an equal one from the cache. Bodies are compared by content, because each queue gets its
-    /// own buffer for a message that comes from another node.
+    /// own buffer for a message that comes from another node. A body that has left the cache is found by its key.
     fn add_body(&self, message: &NewMessage<'_>) -> BodyId {
         let body = message.body;
         let digest = (body.len() as u32, crc32c::crc32c(body));
@@ -183,12 +185,33 @@ impl Store {
             return id;
         }
 
+        let key = body_id(message.head).map(|id| BodyKey::of(id, body));
         let id = BodyId::MIN.saturating_add(self.last_body.fetch_add(1, Ordering::Relaxed));
         let record = Prepared::new(Record::body(id, message), message.entry.durable);
         let index = &mut self.shared.state.lock().index;
+        // Look the key up under the lock that adds it, so that two queues do not both add the body.
+        if let Some(stored) = key.and_then(|key| index.body_keys.id_of(key))
+            && index.share_body(stored)
+        {
+            return stored;
+        }
+
         index.add_body(id, Location::default());
         index.cache.insert(Key::Body(id), record, Some(digest));
+        if let Some(key) = key {
+            index.body_keys.insert(id, key);
+        }
         id
+    }
+
+    /// Whether a message with this body would add no copy of it to the store.
+    pub fn has_body(&self, key: BodyKey) -> bool {
+        self.shared.state.lock().index.body_keys.id_of(key).is_some()
+    }
+
+    /// Whether a message shares its stored body with another message.
+    pub fn is_body_shared(&self, queue: GroupId, position: u64) -> bool {
+        self.shared.state.lock().index.is_body_shared(queue, position)
     }
 
     /// Calls `done` on the writer thread once the durable messages appended so far are written and, with

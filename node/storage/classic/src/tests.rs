@@ -7,7 +7,10 @@ use std::time::Duration;
 use proptest::prelude::*;
 use tempfile::TempDir;
 use warren_env::time::Instant;
+use warren_proto::batch::BodyKey;
 use warren_proto::ids::GroupId;
+use warren_proto::message::Message;
+use warren_proto::message::annotations::with_body_id;
 use warren_queues::classic::Entry;
 
 use super::*;
@@ -273,6 +276,43 @@ fn a_large_body_is_stored_once_and_lives_as_long_as_one_queue_has_it() {
     f.check();
     f.remove(10, |_| true);
     f.wait_for_disk_below(2000);
+}
+
+#[test]
+fn a_body_with_an_id_is_stored_once_however_late_its_queues_get_it() {
+    let body = vec![7; 100_000];
+    let plain_head = Message::new(&mut Default::default(), "", b"key", &[0, 0], Default::default()).into_parts().0;
+    let head = with_body_id(&plain_head, 5).unwrap();
+    let append = |f: &Fixture, queue: u64, body: &[u8]| {
+        let entry = Entry { head_size: head.len() as u32, body_size: 100_000, durable: true, ..Entry::default() };
+        assert!(f.store.append(GroupId(queue), &[NewMessage { entry, head: &head, body }]));
+        f.flush();
+        assert_eq!(f.store.reader(GroupId(queue)).read(0).unwrap().unwrap(), [&head[..], body].concat());
+        f.store.stats().live_bytes / 100_000
+    };
+
+    let f = Fixture::new(plain());
+    assert_eq!(append(&f, 1, &body), 1);
+    assert!(!f.store.is_body_shared(GroupId(1), 0));
+    assert_eq!(append(&f, 2, &body), 1);
+    assert!(f.store.is_body_shared(GroupId(1), 0));
+
+    let f = f.restart();
+    assert_eq!(append(&f, 3, &body), 1);
+    assert_eq!(append(&f, 4, &vec![8; 100_000]), 2, "another body under the same id");
+
+    (1..=3).for_each(|queue| f.store.delete_queue(GroupId(queue)));
+    assert!(!f.store.has_body(BodyKey::of(5, &body)));
+    assert_eq!(append(&f, 5, &body), 2);
+}
+
+#[test]
+fn a_checkpoint_without_body_keys_is_read() {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().join("earlier.idx");
+    checkpoint::save(&path, &(77_u32, vec![(8_u32, 69_u32)], vec![3_u8, 1, 0, 0, 0, 0, 0, 0, 0])).unwrap();
+    let read = checkpoint::Checkpoint::load(&path).unwrap();
+    assert_eq!((read.bytes, read.records(1).count(), read.body_keys().count()), (77, 1, 0));
 }
 
 #[test]

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use rustc_hash::FxHashSet;
 use warren_env::time::Instant;
+use warren_proto::batch::BodyKey;
 
 use crate::compaction::Compaction;
 use crate::directory::{self, Part, SegmentId};
 use crate::error::Result;
 use crate::index::Index;
 use crate::manifest;
-use crate::record::{Key, Prepared, Record, Summary};
+use crate::record::{BodyId, Key, Prepared, Record, Summary};
 use crate::removals::{self, Removal};
 use crate::segment::ActiveSegment;
 use crate::spare::Spare;
@@ -200,8 +201,13 @@ impl Writer {
     /// Appends records and enters them in the index.
     fn write(&mut self, records: &[Prepared]) -> Result<()> {
         let mut locations = Vec::with_capacity(records.len());
-        for record in records {
-            locations.push(self.segment_with_room()?.append(record)?);
+        let mut keys = self.body_keys(records).into_iter().peekable();
+        for (number, record) in records.iter().enumerate() {
+            let active = self.segment_with_room()?;
+            locations.push(active.append(record)?);
+            if let Some((_, id, key)) = keys.next_if(|(of, ..)| *of == number) {
+                active.checkpoint.add_body_key(id, key);
+            }
         }
         let Some(active) = self.active.as_mut().filter(|_| !records.is_empty()) else { return Ok(()) };
         active.flush()?;
@@ -227,6 +233,17 @@ impl Writer {
 
         // Only now is it known whether a segment that was sealed during this write needs a sync first.
         self.unsynced.save_checkpoints(&self.shared.directory)
+    }
+
+    /// The bodies among `records` that have a key, each with its place in `records`.
+    fn body_keys(&self, records: &[Prepared]) -> Vec<(usize, BodyId, BodyKey)> {
+        let mut state = None;
+        let keyed = |(number, prepared): (usize, &Prepared)| {
+            let Summary::Body(id) = Summary::parse(prepared.record.start())? else { return None };
+            let state = state.get_or_insert_with(|| self.shared.state.lock());
+            Some((number, id, state.index.body_keys.key_of(id)?))
+        };
+        records.iter().enumerate().filter_map(keyed).collect()
     }
 
     /// Syncs the durable messages that were written so far. Without `fsync`, none of them requires a sync.
