@@ -10,7 +10,7 @@ use warren_proto::ids::NodeId;
 use crate::departure::{self, Departure};
 use crate::faults::{Fault, Order};
 use crate::health::NEVER;
-use crate::node::{self, Status};
+use crate::node;
 use crate::plan::Plan;
 use crate::replicas::newest_membership;
 use crate::trace::note;
@@ -70,7 +70,12 @@ pub async fn strike(world: Rc<World>) {
         _ if world.phase.get() != Phase::Faults => return,
         Some(_) if !has_all_flags => return,
         Some(Departure { fault, node, .. }) => Order { fault, node, lasts_ms: NEVER },
-        None => Order { fault: Fault::DiskLoss, node: world.any_node(), lasts_ms: world.number(100..5_000) },
+        None => {
+            let first = world.any_node();
+            let mut nodes = (0..world.plan.nodes).map(|step| (first + step) % world.plan.nodes);
+            let Some(node) = nodes.find(|node| !has_only_vote(&world, *node)) else { return };
+            Order { fault: Fault::DiskLoss, node, lasts_ms: world.number(100..5_000) }
+        }
     };
     note!("a conversion is under way");
     world.order.set(Some(order));
@@ -88,22 +93,22 @@ fn is_converting(world: &World, queue: &Queue) -> bool {
         || newest_membership(world, queue.group).is_some_and(|group| group.voters().count() < REDUNDANT)
 }
 
-/// The queues that have no majority because the run's lost node or disk held one of their first two voters.
-pub fn stranded(world: &World) -> Vec<String> {
-    let Some(lost) = world.lost_node.get().map(|lost| NodeId::of_name(&node::name(lost))) else { return Vec::new() };
-    let is_running = |id| node::number(id).is_some_and(|node| world.nodes[node].borrow().status() == Status::Ready);
+/// Whether a node has the only vote of a classic queue that is getting its replicas. Losing its disk would take a
+/// majority of that queue's voters, after which only an operator may accept the loss.
+pub fn has_only_vote(world: &World, node: usize) -> bool {
+    let id = NodeId::of_name(&node::name(node));
+    let broker = world.nodes[node].borrow().broker();
 
-    let is_stranded = |queue: &Arc<Stored<Queue>>| {
-        // A queue that was declared with its replicas has never had so few voters.
-        let was_converted = world.placements.was_unreplicated(&queue.name) && queue.location().is_group();
-        let lacks_majority = match newest_membership(world, queue.group) {
-            Some(group) => group.voters().count() < REDUNDANT && group.voters().any(|voter| voter.node == lost),
-            // Its only voter was lost before a new replica had heard from it.
-            None => queue.home == lost && queue.members.iter().all(|member| is_running(member.node)),
-        };
-        was_converted && lacks_majority
+    let is_only_voter = |queue: Arc<Stored<Queue>>| match newest_membership(world, queue.group) {
+        // The classic store has the queue until the end of a handover, and would begin it anew after the loss.
+        _ if queue.members.is_empty() || broker.as_ref().is_some_and(|(own, _)| own.classic().has(queue.group)) => {
+            false
+        }
+        // A new member lists the others as voters until it has heard from its leader.
+        Some(group) if group.index > 0 && !group.is_joint() => group.voters().all(|voter| voter.node == id),
+        Some(_) | None => queue.home == id && world.placements.was_unreplicated(&queue.name),
     };
-    classic_queues(world).filter(is_stranded).map(|queue| queue.name.to_string()).collect()
+    classic_queues(world).any(is_only_voter)
 }
 
 /// Names a durable queue that still has one copy, although nobody chose that. To be asked until upkeep is done.

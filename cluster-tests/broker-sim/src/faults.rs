@@ -225,7 +225,7 @@ impl Faults {
         let node = &world.nodes[a];
         note!("{fault:?} at {}", HOSTS[a]);
         match fault {
-            Fault::DiskLoss if world.lost_node.get().is_some() => return,
+            Fault::DiskLoss if world.lost_node.get().is_some() || crate::conversions::has_only_vote(world, a) => return,
             // A boot on a full disk fails, and rightly so.
             Fault::FullDisk if node.borrow().status() != Status::Ready => return,
             _ => *self.struck.entry(format!("{fault:?}")).or_default() += 1,

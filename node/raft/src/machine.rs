@@ -5,11 +5,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use warren_proto::batch::{Batch, BatchBuilder};
+use warren_proto::batch::{Batch, BatchBuilder, BodyKey};
 use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
 
 use crate::live_commands::LiveCommands;
-use crate::log_store::{BlobLocation, StoreError};
+use crate::log_store::{BlobLocation, Membership, StoreError};
 use crate::split_state::SplitState;
 
 /// A member's part in its group, as the machine sees it.
@@ -65,6 +65,11 @@ pub trait EntryReader: Send + Sync {
     /// Commands in any order, at a cost that follows their size and not that of their entries; `None` where one is
     /// gone. Blocks as [`read`](Self::read) does.
     fn read_commands(&self, group: GroupId, references: &[Reference]) -> Result<Vec<Option<Bytes>>, ReadError>;
+
+    /// Whether this node's log has a shared body, for any group.
+    fn has_body(&self, _key: BodyKey) -> bool {
+        false
+    }
 
     /// See [`LogStore::want_blobs`](crate::log_store::LogStore::want_blobs).
     fn want_blobs(&self, _group: GroupId, _wanted: bool) {}
@@ -215,6 +220,12 @@ pub trait StateMachine: Send + 'static {
     /// that declines is asked again, and its group does not hibernate meanwhile.
     fn may_upgrade(&self) -> bool {
         true
+    }
+
+    /// Ready leader only: whether the group is about to get a member that `membership` lacks. A sole voter then waits
+    /// for that member before it promotes a learner. The leader asks again for as long as it waits.
+    fn expects_member(&self, _group: GroupId, _membership: &Membership) -> bool {
+        false
     }
 
     /// Ready leader only: encodes a request as commands into `out`, or replies to it at once and appends nothing.

@@ -6,7 +6,7 @@ use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::metadata::{Authority, Metadata};
 use warren_env::time::Instant;
 use warren_policy::QuorumSettings;
-use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
+use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId, Reference};
 use warren_queue_host::queue::group::GroupMetadata;
 use warren_queue_host::queue::versions;
 
@@ -37,6 +37,11 @@ impl GroupMetadata for NodeMetadata {
 
     fn is_sealed(&self, group: GroupId) -> bool {
         self.metadata.is_queue_sealed(group)
+    }
+
+    fn intended_members(&self, group: GroupId) -> Vec<MemberUid> {
+        let queue = self.metadata.queue_of_group(group).filter(|queue| queue.replica_move().is_none());
+        queue.iter().flat_map(|queue| &queue.members).map(|member| member.uid).collect()
     }
 
     fn has_disconnected_timeout(&self, group: GroupId) -> bool {

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use warren_metastore::records::QueueKind;
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::{MachineVersion, NodeId};
+use warren_proto::ids::{GroupId, MachineVersion, NodeId};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_raft::live_commands::LiveCommands;
+use warren_raft::log_store::Membership;
 use warren_raft::machine::{
     Applied, Checkpoint, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, StateMachine,
 };
@@ -123,6 +124,10 @@ impl StateMachine for GroupMachine {
 
     fn may_upgrade(&self) -> bool {
         forward!(self.may_upgrade())
+    }
+
+    fn expects_member(&self, group: GroupId, membership: &Membership) -> bool {
+        forward!(self.expects_member(group, membership))
     }
 
     fn prepare(&mut self, request: Self::Request, out: &mut BatchBuilder, cx: &GroupCx<'_>) {

@@ -11,10 +11,11 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use warren_proto::batch::{Batch, BatchBuilder};
-use warren_proto::ids::{MachineVersion, NodeId};
+use warren_proto::ids::{GroupId, MachineVersion, NodeId};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::stream::Operation;
 use warren_raft::live_commands::LiveCommands;
+use warren_raft::log_store::Membership;
 use warren_raft::machine::{
     Applied, Checkpoint, Frozen, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, State, StateMachine,
 };
@@ -369,6 +370,10 @@ impl<M: Content> StateMachine for Member<M> {
 
     fn may_upgrade(&self) -> bool {
         self.is_passive() || self.machine.may_upgrade()
+    }
+
+    fn expects_member(&self, group: GroupId, membership: &Membership) -> bool {
+        self.context.metadata.intended_members(group).iter().any(|uid| membership.member(*uid).is_none())
     }
 
     fn wake_at(&self) -> Option<u64> {

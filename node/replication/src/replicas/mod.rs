@@ -271,20 +271,20 @@ impl Replicas {
         target: &QueueTarget,
         change: impl Fn(&mut Queue),
     ) -> Result<(), MemberError> {
-        self.write_record_after(target, None, change).await
+        self.write_record_after(target, &[], change).await
     }
 
-    /// The same, but in each attempt the leader executes `order` between the read of the record and its write.
+    /// The same, but in each attempt the leader executes `orders` between the read of the record and its write.
     async fn write_record_after(
         &self,
         target: &QueueTarget,
-        order: Option<Order>,
+        orders: &[Order],
         change: impl Fn(&mut Queue),
     ) -> Result<(), MemberError> {
         for _ in 0..10 {
             let stored = self.stored(target)?;
-            if let Some(order) = order {
-                self.order(target, order, REMOVE_TIME).await?;
+            for order in orders {
+                self.order(target, *order, REMOVE_TIME).await?;
             }
 
             let mut record = stored.record.clone();
@@ -335,42 +335,75 @@ impl Replicas {
     /// fails is rolled back.
     #[warren_env::boxed]
     pub async fn add_member(&self, target: &QueueTarget, node: &str, part: InitialRole) -> Result<(), MemberError> {
-        let node = self.running_node(node)?;
-        let id = node.id;
-        let before = self.stored(target)?.members.iter().any(|m| m.node == id);
+        self.add_members(target, &[self.running_node(node)?.id], part).await
+    }
 
-        let new = records::Member {
-            uid: MemberUid(warren_env::random::id()),
-            node: id,
-            node_incarnation: node.incarnation,
-            joined: true,
+    /// Like [`add_member`](Self::add_member), for several nodes. If one addition fails, all are rolled back.
+    ///
+    /// The record gets all members in one write, so a sole voter knows that its first learner is not to vote alone.
+    #[warren_env::boxed]
+    pub async fn add_members(
+        &self,
+        target: &QueueTarget,
+        nodes: &[NodeId],
+        part: InitialRole,
+    ) -> Result<(), MemberError> {
+        let member_on = |node: &NodeId| {
+            let node_incarnation = self.running_node(&self.name_of(*node)?)?.incarnation;
+            Ok(records::Member {
+                uid: MemberUid(warren_env::random::id()),
+                node: *node,
+                node_incarnation,
+                joined: true,
+            })
         };
+        let drawn: Vec<records::Member> = nodes.iter().map(member_on).collect::<Result<_, MemberError>>()?;
+        let before = self.stored(target)?;
+
         // Of two concurrent additions, the second adopts the member that the first has written.
         self.write_members(target, |members| {
-            if !members.iter().any(|m| m.node == id && m.node_incarnation == new.node_incarnation) {
-                members.retain(|m| m.node != id);
-                members.push(new);
+            for new in &drawn {
+                if !members.iter().any(|m| m.node == new.node && m.node_incarnation == new.node_incarnation) {
+                    members.retain(|m| m.node != new.node);
+                    members.push(*new);
+                }
             }
         })
         .await?;
 
         let stored = self.stored(target)?;
-        let member = stored.members.iter().find(|m| m.node == id).copied().ok_or(MemberError::NotFound)?;
-        if id == self.me {
+        if nodes.contains(&self.me) {
             self.start_here(&stored).await;
         }
-        let order = Order::Add { uid: member.uid.0, node: id.0, part };
-        let added = self.order(target, order, ADD_TIME).await;
-        if added.is_err() && !before && member == new {
-            self.undo_add(target, member).await;
+        let added = self.order_additions(target, &stored, nodes, part).await;
+        if added.is_err() {
+            let own = drawn.iter().filter(|new| !before.is_on(new.node) && stored.members.contains(new));
+            self.undo_additions(target, &Vec::from_iter(own.map(|new| new.uid))).await;
         }
         added
     }
 
-    /// Rolls back an addition that did not finish in time. If the group may have the member, it stays in the record: a
+    async fn order_additions(
+        &self,
+        target: &QueueTarget,
+        queue: &Queue,
+        nodes: &[NodeId],
+        part: InitialRole,
+    ) -> Result<(), MemberError> {
+        for node in nodes {
+            let member = queue.members.iter().find(|m| m.node == *node).ok_or(MemberError::NotFound)?;
+            self.order(target, Order::Add { uid: member.uid.0, node: node.0, part }, ADD_TIME).await?;
+        }
+        Ok(())
+    }
+
+    /// Rolls back additions that did not finish in time. If the group may have a member, it stays in the record: a
     /// member that counts towards a majority must not lose its data.
-    async fn undo_add(&self, target: &QueueTarget, member: records::Member) {
-        if let Err(error) = self.remove_member(target, member.uid, Safety::KeepMajority).await {
+    async fn undo_additions(&self, target: &QueueTarget, uids: &[MemberUid]) {
+        let orders = Vec::from_iter(uids.iter().map(|uid| Order::remove(target, *uid, Safety::KeepMajority)));
+        let undone =
+            self.write_record_after(target, &orders, |record| record.members.retain(|m| !uids.contains(&m.uid)));
+        if let Err(error) = undone.await {
             tracing::warn!(queue = %target.name, vhost = %target.vhost, %error, "failed to roll back adding a replica");
         }
     }
@@ -384,7 +417,7 @@ impl Replicas {
             record.members.retain(|m| m.uid != uid);
             record.set_owed_size(None);
         };
-        self.write_record_after(target, Some(Order::remove(target, uid, safety)), shrink).await
+        self.write_record_after(target, &[Order::remove(target, uid, safety)], shrink).await
     }
 
     /// Like [`delete_member`](Self::delete_member), for a node that leaves the cluster. That is no decision about the
@@ -420,10 +453,11 @@ impl Replicas {
         safety: Safety,
     ) -> Result<(), MemberError> {
         let order = Order::remove(target, uid, safety);
-        self.write_record_after(target, Some(order), |record| record.members.retain(|m| m.uid != uid)).await
+        self.write_record_after(target, &[order], |record| record.members.retain(|m| m.uid != uid)).await
     }
 
-    /// Fails unless every member of a queue is a voter. Bulk changes check this before they add another.
+    /// Fails unless every member of a queue is a voter, or the queue has one voter and one learner. Bulk changes check
+    /// this before they add another.
     #[warren_env::boxed]
     pub async fn check_settled(&self, target: &QueueTarget) -> Result<(), MemberError> {
         self.order(target, Order::Settled, TRANSFER_TIME).await

@@ -55,7 +55,7 @@ pub(crate) enum Order {
         /// The node.
         to: u64,
     },
-    /// Say whether all members vote.
+    /// Say whether the group can take a further member.
     Settled,
     /// Say whether a member has caught up.
     CaughtUp {
@@ -214,8 +214,15 @@ impl Replicas {
             }
             Order::CaughtUp { uid } => self.await_catch_up(group, MemberUid(uid)).await,
             Order::Settled => {
-                let all = status.membership.members.iter().all(|m| m.role == MemberRole::Voter);
-                if all && !status.membership.is_joint() { Ok(()) } else { Err(Refused::NonVoters) }
+                // A sole voter should get its second learner early, so that both are promoted together.
+                let members = &status.membership.members;
+                let counts =
+                    |m: &Member| m.role == MemberRole::Voter || (members.len() == 2 && m.role != MemberRole::NonVoter);
+                if members.iter().all(counts) && !status.membership.is_joint() {
+                    Ok(())
+                } else {
+                    Err(Refused::NonVoters)
+                }
             }
         }
     }
@@ -306,6 +313,16 @@ impl Replicas {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Takes the votes of all other members in one joint change, so that the group never has two voters on its way to
+    /// one. This node must lead the group, whose members are removed afterwards.
+    pub(crate) async fn demote_others(&self, group: GroupId) -> Result<(), MemberError> {
+        let _lock = self.change_locks.try_lock(group).ok_or(MemberError::Timeout)?;
+        let status = self.status_as_leader(group).map_err(|_| MemberError::Timeout)?;
+        let others = status.membership.members.iter().filter(|member| member.uid != status.me);
+        let change = others.map(|member| MemberChange::Add(Member { role: MemberRole::NonVoter, ..*member })).collect();
+        self.queues.change_members(group, change).await.map_err(|_| MemberError::Timeout)
     }
 
     pub(super) fn describe(&self, shortfall: NoMajority) -> String {

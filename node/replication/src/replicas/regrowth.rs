@@ -71,7 +71,7 @@ fn is_internal(queue: &Queue) -> bool {
 }
 
 impl Replicas {
-    /// One round: each queue that is led here and has too few members gets one more, where there is a node for it.
+    /// One round: each queue that is led here and has too few members grows, as far as there are nodes for that.
     /// Returns whether another round may find more to do.
     #[warren_env::boxed]
     async fn regrow(&self, reconciliation: Option<&Reconciliation>) -> bool {
@@ -142,7 +142,8 @@ impl Replicas {
         if queue.owed_size().is_some_and(|owed| owed <= size) {
             return self.write_record(target, |record| record.set_owed_size(None)).await.map(|()| true);
         }
-        if size >= self.wanted_size(queue, reconciliation) {
+        let wanted = self.wanted_size(queue, reconciliation);
+        if size >= wanted {
             return Ok(false);
         }
 
@@ -159,8 +160,13 @@ impl Replicas {
         if size % 2 == 1 && group.candidates(nodes).count() < 2 && !is_last {
             return Ok(false);
         }
-        let Some(node) = group.grow_to(size + 1, nodes).pop() else { return Ok(false) };
-        self.add_member(target, &self.name_of(node)?, InitialRole::Promotable).await.map(|()| true)
+
+        // A sole member gets two more at once, so that the queue never depends on a second voter.
+        let chosen = group.grow_to(if size == 1 { wanted.min(REDUNDANT) } else { size + 1 }, nodes);
+        if chosen.is_empty() {
+            return Ok(false);
+        }
+        self.add_members(target, &chosen, InitialRole::Promotable).await.map(|()| true)
     }
 
     /// The size that a queue asked for and has never had.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use warren_cluster::metadata::Authority;
 use warren_env::time::Instant;
 use warren_policy::QuorumSettings;
-use warren_proto::ids::{GroupId, MachineVersion, NodeId, Reference};
+use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId, Reference};
 use warren_queues::quorum::PriorityMode;
 
 use super::{CheckpointConfig, GateTotals};
@@ -71,6 +71,10 @@ pub trait GroupMetadata: Send + Sync {
 
     /// Whether the group's queue is sealed for a conditional deletion.
     fn is_sealed(&self, group: GroupId) -> bool;
+
+    /// The members that the queue's record lists. The list is empty during a move, whose new member must vote before the
+    /// old member can go.
+    fn intended_members(&self, group: GroupId) -> Vec<MemberUid>;
 
     /// Whether an argument, a policy or a configuration key sets the queue's `consumer-disconnected-timeout`, or that
     /// cannot be ruled out. A node's eviction ends the wait early only if the timeout is the default.

@@ -41,6 +41,10 @@ impl GroupMetadata for FakeMetadata {
         *SUPPORTED.end()
     }
 
+    fn intended_members(&self, _: GroupId) -> Vec<warren_proto::ids::MemberUid> {
+        Vec::new()
+    }
+
     fn is_deleted(&self, _: GroupId) -> bool {
         false
     }

@@ -4,7 +4,6 @@ use warren_proto::ids::GroupId;
 
 use super::Group;
 use crate::driver::members::alone::{begin_era, remove_others, sole_membership};
-use crate::driver::members::change::promote_learner;
 use crate::driver::output::{ChangeError, Event};
 use crate::driver::shared::Shared;
 use crate::log_store::Write;
@@ -68,9 +67,9 @@ impl<M: StateMachine> Group<M> {
         self.proposals.raise_version(&mut self.replica, target);
     }
 
-    /// Makes a learner that has caught up a voter. Looked at after append replies, snapshot installs and on ticks.
+    /// Makes voters of the learners that have caught up. Looked at after append replies, snapshot installs and on ticks.
     pub fn maybe_promote(&mut self) {
-        promote_learner(&mut self.replica, &self.versions, self.proposals.appended_version());
+        self.changes.promote(&mut self.replica, &self.versions, self.proposals.appended_version());
     }
 
     /// Makes this member the only one of its group, and has it lead. Refused where the group has a leader.

@@ -4,6 +4,7 @@ use raft::eraftpb::EntryType;
 use warren_proto::ids::{MachineVersion, MemberUid};
 
 use super::membership::{conf_change, encode_change};
+use super::promotion::{self, JointPromotion, Promotion};
 use super::removal::{HeldRemoval, Removal};
 use super::versions::MemberVersions;
 use crate::defect::Defect;
@@ -24,6 +25,8 @@ use crate::machine::{Role, StateMachine};
 pub(crate) struct Changes {
     pending: Vec<PendingChange>,
     held: Option<Box<HeldRemoval>>,
+    /// No caller waits for this change.
+    promotion: Option<Box<JointPromotion>>,
     /// The write that stores the last applied membership.
     membership_write: u64,
 }
@@ -97,10 +100,39 @@ impl Changes {
         if let Some(held) = &mut self.held {
             held.note_reply(member);
         }
+        if let Some(promotion) = &mut self.promotion {
+            promotion.note_reply(member);
+        }
     }
 
-    /// Appends or refuses the held removal, if that can be decided. No other change can come between check and append.
+    /// Begins the promotion of learners that have caught up and support the `version` at the end of the log.
+    pub fn promote(
+        &mut self,
+        replica: &mut Replica<impl StateMachine>,
+        versions: &MemberVersions,
+        version: MachineVersion,
+    ) {
+        match promotion::due(replica, versions, version) {
+            None => self.promotion = None,
+            Some(Promotion::Single(learner)) => {
+                self.promotion = None;
+                append_change(replica, &[MemberChange::Promote(learner)]);
+            }
+            Some(Promotion::Joint(learners)) if self.promotion.as_ref().is_some_and(|held| held.is_of(&learners)) => {}
+            Some(Promotion::Joint(learners)) => {
+                self.promotion = Some(Box::new(JointPromotion::begin(learners, replica)))
+            }
+        }
+    }
+
+    /// Appends the held promotion, and appends or refuses the held removal, as far as they can be decided. No other
+    /// change can come between check and append.
     pub fn release(&mut self, replica: &mut Replica<impl StateMachine>, shared: &mut Shared) {
+        if let Some(change) = self.promotion.as_mut().and_then(|promotion| promotion.ready_change(replica, shared)) {
+            self.promotion = None;
+            append_change(replica, &change);
+        }
+
         let Some(held) = self.held.take() else { return };
         let token = held.token;
         match held.is_safe(replica, shared) {
@@ -145,6 +177,8 @@ impl Changes {
 
     /// Fails the pending changes with an unknown outcome, because this member no longer leads.
     pub fn fail(&mut self, replica: &Replica<impl StateMachine>, shared: &mut Shared) {
+        self.promotion = None;
+
         let group = replica.id;
         let tokens = self.pending.drain(..).map(|change| change.token).chain(self.held.take().map(|held| held.token));
         shared.events.extend(tokens.map(|token| Event::Changed { group, token, outcome: Err(ChangeError::Unknown) }));
@@ -204,31 +238,6 @@ fn append_change(replica: &mut Replica<impl StateMachine>, change: &[MemberChang
     // Raft turns a change that it does not permit into an empty entry.
     let appended = replica.raw.raft.raft_log.unstable_entries().last()?;
     (appended.index == index && appended.get_entry_type() == EntryType::EntryConfChangeV2).then_some((index, term))
-}
-
-/// Appends the promotion of a learner that has caught up and supports the `version` at the end of the log.
-pub(in crate::driver) fn promote_learner(
-    replica: &mut Replica<impl StateMachine>,
-    versions: &MemberVersions,
-    version: MachineVersion,
-) {
-    if replica.role != Role::Leader || replica.stop.is_some() {
-        return;
-    }
-    let raft = &replica.raw.raft;
-    if raft.has_pending_conf() || replica.state.membership.is_joint() || raft.lead_transferee.is_some() {
-        return;
-    }
-
-    let ready = replica.state.membership.members.iter().find(|m| {
-        let MemberRole::Promotable { target } = m.role else { return false };
-        let caught_up = raft.prs().get(m.uid.0).is_some_and(|p| p.matched >= target);
-        let able = versions.of(m.uid).is_some_and(|(min, max)| (min..=max).contains(&version.0));
-        caught_up && able
-    });
-    if let Some(uid) = ready.map(|m| m.uid) {
-        append_change(replica, &[MemberChange::Promote(uid)]);
-    }
 }
 
 #[cfg(test)]

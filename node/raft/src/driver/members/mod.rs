@@ -3,5 +3,6 @@
 pub(super) mod alone;
 pub(super) mod change;
 pub(super) mod membership;
+mod promotion;
 pub(super) mod removal;
 pub(super) mod versions;

@@ -1,13 +1,15 @@
 //! A small machine: a queue of numbers with a digest of everything that it ever applied.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut};
 use warren_proto::batch::BatchBuilder;
-use warren_proto::ids::{MachineVersion, NodeId};
+use warren_proto::ids::{GroupId, MachineVersion, MemberUid, NodeId};
 
 use crate::driver::config::mix;
+use crate::log_store::Membership;
 use crate::machine::{Applied, GroupCx, MachineSnapshot, Refusal, RestoreError, Role, StateMachine};
 
 /// What the tests ask of the machine.
@@ -32,6 +34,8 @@ pub enum Ask {
 pub struct TestMachine {
     pub supported: RangeInclusive<MachineVersion>,
     pub allowed: MachineVersion,
+    /// The members that the group is meant to get.
+    pub expected: RefCell<Vec<MemberUid>>,
     /// (value, log index) of what was pushed and not popped.
     pub waiting: VecDeque<(u64, u64)>,
     pub digest: u64,
@@ -55,6 +59,7 @@ impl TestMachine {
         TestMachine {
             supported: MachineVersion(1)..=MachineVersion(max),
             allowed: MachineVersion(u16::MAX),
+            expected: RefCell::default(),
             waiting: VecDeque::new(),
             digest: 0,
             pushed: 0,
@@ -80,6 +85,10 @@ impl StateMachine for TestMachine {
 
     fn newest_allowed(&self) -> MachineVersion {
         self.allowed
+    }
+
+    fn expects_member(&self, _: GroupId, membership: &Membership) -> bool {
+        self.expected.borrow().iter().any(|uid| membership.member(*uid).is_none())
     }
 
     fn applies_unsynced(&self) -> bool {

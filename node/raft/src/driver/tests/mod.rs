@@ -11,6 +11,7 @@ mod forgetful_disks;
 mod hibernation;
 mod light_load;
 pub(super) mod machine;
+mod promotion;
 mod removal;
 mod slow_disk;
 

@@ -128,15 +128,11 @@ impl<'a> Bulk<'a> {
 
         let plan = self.broker.placer().plan_growth(&self.queues, count);
         self.run(|broker, queue| {
-            let nodes = plan.get(&queue.group).cloned().unwrap_or_default();
+            let mut nodes = plan.get(&queue.group).cloned().unwrap_or_default();
             async move {
-                for node in nodes {
-                    // The queue may have grown by other means since the plan was made.
-                    if queue.members().len() < count {
-                        broker.replicas().add_member(&queue, &peers::name(&broker, node), role).await?;
-                    }
-                }
-                Ok(())
+                // The queue may have grown by other means since the plan was made.
+                nodes.truncate(count.saturating_sub(queue.members().len()));
+                Ok(broker.replicas().add_members(&queue, &nodes, role).await?)
             }
         })
         .await
