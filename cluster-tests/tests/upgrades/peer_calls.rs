@@ -16,7 +16,7 @@ const NAMES: &str = "
     standby/append standby/drains standby/outboxes standby/outflows standby/read streams/clients streams/endpoints
     streams/holes streams/read streams/status metadata.synced queues/results queues/configure mqtt/takeover
     broker/evict-client connections/closing
-    queues/backlogs mqtt/writing queues/discard-dead-letters
+    placement/bodies queues/backlogs mqtt/writing queues/discard-dead-letters
 ";
 
 #[test]

@@ -60,7 +60,7 @@ mod vhost;
 pub use backup_schedule::{BackupRun, BackupSchedule};
 pub use binding::{Binding, BindingNode, DestinationKind};
 pub use cluster::Cluster;
-pub use conversion::{Conversion, Handover};
+pub use conversion::{Conversion, Handover, Shortage};
 pub use event::{
     BindingChange, Delta, RecordChange, binding_changes, object_changes, record_changes, record_differences,
 };

@@ -190,11 +190,22 @@ fn existing_queues_are_named_until_the_third_node_has_room_for_them() {
     Client::of(&cluster[1]).declare("chosen", &[]);
 
     cluster.restart(2);
-    wait_for("the refusal", SOON, || cluster[0].log().contains("queue keeps one copy until").then_some(()));
+    let lack = format!("disk space on {}", cluster[2].name());
+    wait_for("the refusal", SOON, || {
+        let rows = cluster[1].ctl_rows(&["list_queues", "name", "conversion_waits_for"])?;
+        rows.iter().any(|row| row["name"] == "jobs" && row["conversion_waits_for"] == lack).then_some(())
+    });
     let waiting = findings(&cluster[0]);
     assert!(waiting.contains(UNPLANNED) && waiting.contains("queue 'jobs'"), "{waiting}");
     assert!(!waiting.contains("queue 'chosen'"), "{waiting}");
     cluster[0].ctl_ok(&["check_if_node_is_mirror_sync_critical"]);
+
+    // Another queue passes the waiting one, since its nodes have room.
+    let two = json!({"ha-mode": "nodes", "ha-params": [cluster[0].name(), cluster[1].name()]}).to_string();
+    cluster[0].ctl_ok(&["set_policy", "two", "^chosen$", &two]);
+    await_replicas(&cluster[0], "chosen", 2);
+    cluster[0].ctl_ok(&["clear_policy", "two"]);
+    await_replicas(&cluster[0], "chosen", 0);
 
     cluster[2].ctl_ok(&["set_disk_free_limit", "1MB"]);
     await_replicas(&cluster[0], "jobs", 3);

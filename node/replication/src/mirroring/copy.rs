@@ -7,6 +7,7 @@ use warren_classic_store::{NewMessage, StoreError, Synced};
 use warren_cluster::clock::now_ms;
 use warren_memory::reservations::Reservation;
 use warren_metastore::records::{Handover, Queue};
+use warren_proto::batch::MIN_SHARED_BYTES;
 use warren_proto::ids::{GroupId, Reference};
 use warren_proto::message::Message;
 use warren_queue_host::queue::classic::ClassicHost;
@@ -18,6 +19,7 @@ use warren_queues::quorum::stored_message;
 use warren_raft::machine::EntryReader;
 
 use super::StepError;
+use super::bodies::identified;
 use super::member::SoleMember;
 use super::memory::Extent;
 
@@ -39,6 +41,8 @@ pub(super) struct Copier<'a> {
     direction: Handover,
     classic: &'a Arc<ClassicHost>,
     member: SoleMember<'a>,
+    /// Whether bodies that the classic store shares get an id on their way into the log.
+    gives_ids: bool,
     /// What the last scan found, less what was copied since.
     pub backlog: Backlog,
     copies: Copies,
@@ -50,7 +54,13 @@ pub(super) struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    pub fn new(queue: &'a Queue, direction: Handover, classic: &'a Arc<ClassicHost>, member: SoleMember<'a>) -> Self {
+    pub fn new(
+        queue: &'a Queue,
+        direction: Handover,
+        classic: &'a Arc<ClassicHost>,
+        member: SoleMember<'a>,
+        gives_ids: bool,
+    ) -> Self {
         // Positions start from the clock so that none is reused: files and pending deliveries may still refer to
         // positions from when the queue was last in the classic store.
         let next_position = now_ms().saturating_mul(POSITIONS_PER_MS);
@@ -59,6 +69,7 @@ impl<'a> Copier<'a> {
             direction,
             classic,
             member,
+            gives_ids,
             backlog: Default::default(),
             copies: Default::default(),
             copied: 0,
@@ -120,11 +131,20 @@ impl<'a> Copier<'a> {
     pub async fn copy_chunk(&mut self) -> Result<(), StepError> {
         let group = self.queue.group;
         let direction = self.direction;
+        let shared_log = self.gives_ids.then(|| self.member.hosts.quorum.entry_reader());
         let entries = self.member.hosts.entry_reader();
         let mut backlog = std::mem::take(&mut self.backlog);
-        let read = move |host: &ClassicHost| match direction {
-            Handover::ToLog => (read_store(host, group, &mut backlog), backlog),
-            Handover::ToStore => (read_log(&*entries, group, &mut backlog), backlog),
+        let read = move |host: &ClassicHost| {
+            let mut chunk = read_chunk(&mut backlog, |listed| match direction {
+                Handover::ToLog => read_store(host, group, listed),
+                Handover::ToStore => read_log(&*entries, group, listed),
+            });
+            if let Some(log) = shared_log
+                && let Ok(chunk) = &mut chunk
+            {
+                give_ids(chunk, host, group, &*log);
+            }
+            (chunk, backlog)
         };
         let chunk;
         (chunk, self.backlog) = blocking(self.classic, read).await?;
@@ -238,9 +258,22 @@ fn detached(head_size: u32, container: bytes::Bytes) -> Option<StoredMessage> {
     StoredMessage::new(head_size, if is_small { bytes::Bytes::copy_from_slice(&container) } else { container })
 }
 
-fn read_store(host: &ClassicHost, group: GroupId, backlog: &mut Backlog) -> Result<Chunk, StepError> {
+fn give_ids(chunk: &mut Chunk, host: &ClassicHost, group: GroupId, log: &dyn EntryReader) {
+    for (entry, message) in chunk.iter_mut().filter(|(_, message)| message.body_size() as usize >= MIN_SHARED_BYTES) {
+        if let Some(with_id) = identified(message, host.store().is_body_shared(group, entry.position), log) {
+            *message = with_id;
+        }
+    }
+}
+
+/// Reads messages of the classic store, with `None` for those that have left their queue.
+pub(super) fn read_store(
+    host: &ClassicHost,
+    group: GroupId,
+    listed: &[Entry],
+) -> Result<Vec<Option<StoredMessage>>, StepError> {
     let mut reader = host.store().reader(group);
-    let mut read = |entry: &Entry| match reader.read(entry.position) {
+    let read = |entry: &Entry| match reader.read(entry.position) {
         Err(error @ StoreError::Corrupt { .. }) => {
             host.drop_corrupt(group, entry.position, &error);
             Ok(None)
@@ -251,15 +284,18 @@ fn read_store(host: &ClassicHost, group: GroupId, backlog: &mut Backlog) -> Resu
             detached(if entry.head_size > 0 { entry.head_size } else { parsed().unwrap_or(0) }, content)
         })),
     };
-    read_chunk(backlog, |listed| listed.iter().map(&mut read).collect())
+    listed.iter().map(read).collect()
 }
 
-fn read_log(entries: &dyn EntryReader, group: GroupId, backlog: &mut Backlog) -> Result<Chunk, StepError> {
-    read_chunk(backlog, |listed| {
-        let references: Vec<_> = listed.iter().map(|entry| Reference(entry.position)).collect();
-        let commands = entries.read_commands(group, &references)?;
-        Ok(commands.iter().map(|command| stored_message(command.as_ref()?)).collect())
-    })
+/// Reads messages of the log, with `None` for those that have left it.
+pub(super) fn read_log(
+    entries: &dyn EntryReader,
+    group: GroupId,
+    listed: &[Entry],
+) -> Result<Vec<Option<StoredMessage>>, StepError> {
+    let references: Vec<_> = listed.iter().map(|entry| Reference(entry.position)).collect();
+    let commands = entries.read_commands(group, &references)?;
+    Ok(commands.iter().map(|command| stored_message(command.as_ref()?)).collect())
 }
 
 /// Makes the appends and removals so far survive a loss of power.

@@ -101,6 +101,12 @@ impl Mirroring {
         Some(SoleMember { hosts: &self.hosts, group: queue.group, uid: member.uid })
     }
 
+    /// This node's member of a queue that is in its log, whether or not there are others.
+    pub(super) fn own_member(&self, queue: &Queue) -> Option<SoleMember<'_>> {
+        let member = queue.members.iter().find(|member| member.node == self.me && queue.location().is_group())?;
+        Some(SoleMember { hosts: &self.hosts, group: queue.group, uid: member.uid })
+    }
+
     /// Steps 2 and 3. Returns the commit point, and since when the queue is frozen.
     async fn prepare(
         &self,
@@ -120,7 +126,8 @@ impl Mirroring {
         if direction == Handover::ToStore {
             blocking(&self.classic, move |host| host.discard(group)).await?;
         }
-        let mut copier = Copier::new(queue, direction, &self.classic, member);
+        let gives_ids = direction == Handover::ToLog && self.logs_share_bodies();
+        let mut copier = Copier::new(queue, direction, &self.classic, member, gives_ids);
         for _ in 0..DEAD_LETTER_ATTEMPTS {
             catch_up(&mut copier, memory, percent, || self.check_wanted(group, direction)).await?;
 

@@ -4,9 +4,10 @@
 //! The node that serves a queue takes one step (`plan`) at a time, and derives the next from the queue's record, so a
 //! restart or another leader goes on where it stopped. Messages move between the classic store and the Raft
 //! log (`handover`) only while the queue has one member; the others are added afterwards, or removed before, like those
-//! of a quorum queue.
+//! of a quorum queue. Each copy needs an `admission` first.
 
 mod admission;
+mod bodies;
 mod copy;
 pub mod defaults;
 mod differences;
@@ -15,6 +16,7 @@ mod headroom;
 mod member;
 mod memory;
 mod plan;
+mod room;
 mod to_quorum;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,7 +32,7 @@ use warren_cluster::feature_flags::FeatureFlags;
 use warren_cluster::feature_flags::catalogue::KHEPRI_DB;
 use warren_cluster::metadata::{Metadata, Observer, WriteError};
 use warren_env::time::Instant;
-use warren_metastore::records::{Delta, Handover, Queue, QueueKind};
+use warren_metastore::records::{Delta, Queue, QueueKind};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_queue_host::queue::classic::ClassicHost;
 use warren_queue_host::queue::hosts::QueueHosts;
@@ -38,10 +40,13 @@ use warren_queue_host::queue::machine::GroupMachine;
 use warren_queue_host::queue::quarantine::Quarantine;
 use warren_queue_host::queue_rpc::queue_transport::QueueTransport;
 use warren_queue_host::queue_rpc::router::QueueRouter;
+use warren_raft::log_store::MemberRole;
 use warren_raft::runtime::Host;
 
-use self::admission::{Admission, Admissions};
+use self::admission::Admission;
+use self::bodies::Samples;
 use self::plan::Step;
+use self::room::{Claim, Claims, Survey};
 use crate::ReplicationConfig;
 use crate::placement::{Placer, is_moving};
 use crate::replicas::{InitialRole, MemberError, Replicas, Safety};
@@ -56,9 +61,9 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// After a failed step, a queue backs off for ten times as long as its steps have taken, within these bounds.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_mins(1);
-/// After this time a queue that waits for a member to catch up leaves its turn to others.
-const TURN: Duration = Duration::from_mins(10);
-const CATCH_UP_POLL: Duration = Duration::from_millis(20);
+/// After this time a queue that waits for its members leaves its turn to others. They go on catching up meanwhile.
+const TURN: Duration = Duration::from_secs(5);
+const WAIT_POLL: Duration = Duration::from_millis(20);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member whose node is down for this long is replaced, if another node may have it. Restarts take less.
 const REPLACE_AFTER: Duration = Duration::from_mins(10);
@@ -161,6 +166,7 @@ pub async fn run(mirroring: Weak<Mirroring>, requests: Arc<Requests>) {
             scan_at = now + SCAN_INTERVAL;
             due.clear();
             found = mirroring.due_queues(&lost);
+            mirroring.samples.keep_only(&found);
         }
         found.retain(|group| !busy.contains(group) && !resting.contains_key(group));
 
@@ -213,7 +219,10 @@ pub struct Mirroring {
     quarantine: Arc<Quarantine>,
     placer: Arc<Placer>,
     replicas: Arc<Replicas>,
-    admissions: Admissions,
+    claims: Claims,
+    /// Locked while a claim is checked, so that two queues of this node do not refuse each other.
+    survey: tokio::sync::Mutex<Survey>,
+    samples: Samples,
 }
 
 impl Mirroring {
@@ -241,7 +250,9 @@ impl Mirroring {
             quarantine: Arc::clone(quarantine),
             placer: Arc::clone(placer),
             replicas: Arc::clone(replicas),
-            admissions: Admissions::default(),
+            claims: Claims::default(),
+            survey: Default::default(),
+            samples: Samples::default(),
         }
     }
 
@@ -268,25 +279,32 @@ impl Mirroring {
     /// Works on a queue until nothing is due. After a failure, returns when to try again.
     async fn take_steps(&self, group: GroupId, lost: &[NodeId]) -> Option<Instant> {
         let started = Instant::now();
-        // The claim is kept until the new members have caught up, since their copies take the room too.
-        let mut claim = None;
+        let mut claim: Option<Claim<'_>> = None;
+        let mut stepped_at = started;
         loop {
             let queue = self.metadata.queue_of_group(group)?;
-            let outcome = match self.next_step(&queue, lost)? {
-                Step::HandOver(Handover::ToLog) if claim.is_none() && self.placer.follows_default(&queue) => {
-                    match self.admit(&queue).await {
-                        Admission::Granted(granted) => claim = Some(granted),
-                        // Rest for a time that differs between queues, so that two claims do not meet again.
-                        Admission::Contended => {
-                            return Some(Instant::now() + MIN_BACKOFF + Duration::from_millis(group.0 % 1000));
-                        }
-                        Admission::Refused => return None,
+            let step = self.next_step(&queue, lost)?;
+            if step != Step::Wait {
+                stepped_at = Instant::now();
+            } else if stepped_at.elapsed() >= TURN {
+                return None;
+            }
+
+            // Members are admitted again after a handover, which may have taken long.
+            if let Some(side) = self.copy_behind(&step, &queue)
+                && (step == Step::Add || claim.as_ref().is_none_or(|claim| claim.side != side))
+            {
+                drop(claim.take());
+                match self.admit(&queue, side, self.missing_members(&queue, lost)).await {
+                    Admission::Granted(granted) => claim = Some(granted),
+                    // Rest for a time that differs between queues, so that two claims do not meet again.
+                    Admission::Contended => {
+                        return Some(Instant::now() + MIN_BACKOFF + Duration::from_millis(group.0 % 1000));
                     }
-                    continue;
+                    Admission::Refused => return None,
                 }
-                Step::Wait if started.elapsed() >= TURN => return None,
-                step => self.take_step(group, step, lost).await,
-            };
+            }
+            let outcome = self.take_step(group, step, &mut claim, lost).await;
 
             if matches!(outcome, Err(StepError::Queued)) {
                 return Some(Instant::now() + MIN_BACKOFF);
@@ -301,7 +319,13 @@ impl Mirroring {
         }
     }
 
-    async fn take_step(&self, group: GroupId, step: Step, lost: &[NodeId]) -> Result<(), StepError> {
+    async fn take_step(
+        &self,
+        group: GroupId,
+        step: Step,
+        claim: &mut Option<Claim<'_>>,
+        lost: &[NodeId],
+    ) -> Result<(), StepError> {
         // Reserving memory can take long, so do it before checking that the step is still due.
         let memory = match (&step, self.metadata.queue_of_group(group)) {
             (Step::HandOver(direction), Some(queue)) => Some(self.reserve_memory(&queue, *direction).await?),
@@ -314,21 +338,48 @@ impl Mirroring {
         }
         let target = self.metadata.projections().peek().queue_of_group(group).cloned().ok_or(StepError::Stopped)?;
         let queue = target.record();
-        if self.next_step(&queue, lost).as_ref() != Some(&step) {
+        let is_admitted = |side| claim.as_ref().is_some_and(|claim| claim.side == side);
+        if self.next_step(&queue, lost).as_ref() != Some(&step)
+            || !self.copy_behind(&step, &queue).is_none_or(is_admitted)
+        {
             return Ok(());
         }
 
         match step {
-            Step::Wait => tokio::time::sleep(CATCH_UP_POLL).await,
+            Step::Wait => tokio::time::sleep(WAIT_POLL).await,
             Step::Recover => self.conclude_handover(group, None).await?,
             Step::HandOver(direction) => self.hand_over(&queue, direction, memory.ok_or(StepError::Stopped)?).await?,
             Step::Add => {
-                let Some(node) = self.placer.next_member(&queue) else { return Ok(()) };
-                self.replicas.add_member(&target, &self.replicas.name_of(node)?, InitialRole::Promotable).await?;
+                let claim = claim.take().ok_or(StepError::Stopped)?;
+                let nodes = claim.nodes();
+                if !nodes
+                    .iter()
+                    .all(|node| self.placer.wanted_mirrors(&queue).is_some_and(|wanted| wanted.allows(*node)))
+                {
+                    return Err(StepError::Superseded);
+                }
+                self.replicas.add_members(&target, &nodes, InitialRole::Promotable).await?;
+                claim.keep_for_learners();
+                self.await_learners(group).await;
             }
+            Step::Transfer(node) => self.replicas.transfer_leadership(&target, &self.replicas.name_of(node)?).await?,
+            Step::DemoteOthers => self.replicas.demote_others(group).await?,
             Step::Remove(member) => self.replicas.remove_member(&target, member, Safety::KeepMajority).await?,
             Step::BecomeQuorum => self.become_quorum(&queue).await?,
+            Step::ClearShortage => self.record_shortage(group, None).await?,
         }
         Ok(())
+    }
+
+    /// Keeps the queue's turn while its new members catch up, for at most [`TURN`].
+    async fn await_learners(&self, group: GroupId) {
+        let has_learner = || {
+            let members = self.queues.status(group).map(|status| status.membership.members).unwrap_or_default();
+            members.iter().any(|member| matches!(member.role, MemberRole::Promotable { .. }))
+        };
+        let started = Instant::now();
+        while has_learner() && started.elapsed() < TURN {
+            tokio::time::sleep(WAIT_POLL).await;
+        }
     }
 }

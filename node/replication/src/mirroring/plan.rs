@@ -7,19 +7,25 @@ use warren_raft::log_store::{MemberRole, Membership};
 use warren_raft::machine::Role;
 
 use super::Mirroring;
-use crate::placement::is_moving;
+use crate::placement::{REDUNDANT, is_moving};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     /// Concludes a handover that nobody works on.
     Recover,
     HandOver(Handover),
-    /// A further member. Its node is chosen when the step is taken.
+    /// The missing members. Their admission chooses the nodes.
     Add,
+    /// Hands the leadership to the only member that is to stay.
+    Transfer(NodeId),
+    /// Makes this node's member the only voter.
+    DemoteOthers,
     Remove(MemberUid),
     BecomeQuorum,
-    /// A member is catching up, or an old one is being deleted.
+    /// A change of members is being completed, or an old member is being deleted.
     Wait,
+    /// Takes a shortage out of the record, because the queue no longer needs what was short.
+    ClearShortage,
 }
 
 impl Mirroring {
@@ -28,17 +34,41 @@ impl Mirroring {
         if queue.kind != QueueKind::Classic || self.metadata.is_standby_vhost(&queue.vhost) {
             return None;
         }
-        match queue.location() {
+        let step = match queue.location() {
             Location::Group => {
                 let status = self.queues.status(queue.group);
                 let status = status.filter(|status| status.role == Role::Leader && !is_moving(queue))?;
-                return self.member_step(queue, &status.membership, lost);
+                self.member_step(queue, &status.membership, lost)
             }
             Location::Local(home) | Location::Converting(home) if home != self.me => return None,
-            Location::Converting(_) => return Some(Step::Recover),
-            Location::Local(_) => {}
-        }
+            Location::Converting(_) => Some(Step::Recover),
+            Location::Local(_) => self.local_step(queue),
+        };
+        step.or_else(|| queue.conversion().waits_for.map(|_| Step::ClearShortage))
+    }
 
+    /// The side that gets the copy for which a step must be admitted. A move has been admitted by its relocation.
+    pub(super) fn copy_behind(&self, step: &Step, queue: &Queue) -> Option<Handover> {
+        match step {
+            Step::Add => Some(Handover::ToLog),
+            _ if queue.replica_move().is_some() => None,
+            Step::HandOver(direction) => Some(*direction),
+            Step::DemoteOthers | Step::Remove(_) => {
+                self.placer.wanted_mirrors(queue).is_none().then_some(Handover::ToStore)
+            }
+            Step::Recover | Step::Transfer(_) | Step::BecomeQuorum | Step::Wait | Step::ClearShortage => None,
+        }
+    }
+
+    /// How many members the queue's policy or default asks for beyond those that it has.
+    pub(super) fn missing_members(&self, queue: &Queue, lost: &[NodeId]) -> usize {
+        let Some(mirrors) = self.placer.wanted_mirrors(queue) else { return 0 };
+        let lost = if queue.conversion().to_quorum { &[] } else { lost };
+        let present = queue.nodes().into_iter().filter(|node| mirrors.allows(*node) && !lost.contains(node));
+        mirrors.size().saturating_sub(present.count())
+    }
+
+    fn local_step(&self, queue: &Queue) -> Option<Step> {
         self.placer.wanted_mirrors(queue)?;
         // Wait until the supervisor has deleted the member that an earlier conversion left, or it could delete the new
         // member instead.
@@ -48,6 +78,9 @@ impl Mirroring {
     fn member_step(&self, queue: &Queue, group: &Membership, lost: &[NodeId]) -> Option<Step> {
         let is_up = |node: NodeId| self.queue_transport.is_up(node);
         let role = |member: &Member| group.member(member.uid).filter(|_| is_up(member.node)).map(|known| known.role);
+        if group.is_joint() {
+            return Some(Step::Wait);
+        }
         let wanted = self.placer.wanted_mirrors(queue);
         let mirrors = wanted.clone().unwrap_or(Mirrors::Exactly(1));
 
@@ -58,27 +91,41 @@ impl Mirroring {
         let allowed = members.iter().filter(|member| mirrors.allows(member.node)).count();
         let (kept, surplus) = members.split_at(allowed.min(mirrors.size()));
 
-        // Add all missing members without waiting for each to catch up. That shortens the time with two voters, in
-        // which the queue survives no failure.
-        let lost = if queue.conversion().to_quorum { &[] } else { lost };
-        if kept.iter().filter(|member| !lost.contains(&member.node)).count() < mirrors.size()
-            && self.placer.can_grow(queue)
-        {
+        // Finish a demotion even if the policy has changed again, since demoted members never vote.
+        let is_demoted =
+            |member: &&Member| group.member(member.uid).is_some_and(|known| known.role == MemberRole::NonVoter);
+        if let Some(demoted) = members.iter().find(is_demoted).filter(|_| group.voters().count() == 1) {
+            return Some(Step::Remove(demoted.uid));
+        }
+
+        if self.missing_members(queue, lost) > 0 && self.placer.can_grow(queue) {
             return Some(Step::Add);
         }
 
         // Nothing is removed until the members that stay have caught up, and a majority of them votes.
-        if group.is_joint() || kept.iter().any(|member| matches!(role(member), Some(MemberRole::Promotable { .. }))) {
-            return Some(Step::Wait);
+        if kept.iter().any(|member| matches!(role(member), Some(MemberRole::Promotable { .. }))) {
+            return None;
         }
         let voters = kept.iter().filter(|member| role(member) == Some(MemberRole::Voter)).count();
         if voters <= kept.len() / 2 {
             return None;
         }
 
+        // Removing members one by one would leave two voters for a moment, and the queue would need both.
+        let is_drained = |member: &Member| self.placer.drained_nodes().contains(&member.node);
+        if let [last] = kept
+            && group.members.iter().filter(|member| member.role != MemberRole::NonVoter).count() >= REDUNDANT
+        {
+            if last.node == self.me && !is_drained(last) {
+                return Some(Step::DemoteOthers);
+            }
+            if last.node != self.me && self.placer.nodes_that_may_lead().contains(&last.node) {
+                return Some(Step::Transfer(last.node));
+            }
+        }
+
         // Each removal needs a majority of the remaining members, so remove the least available ones first: those that
         // are down, then those on nodes in maintenance mode.
-        let is_drained = |member: &Member| self.placer.drained_nodes().contains(&member.node);
         let urgency = |member: &&Member| (role(member).is_none(), is_drained(member), member.node != self.me);
         if let Some(member) = surplus.iter().max_by_key(urgency) {
             return Some(Step::Remove(member.uid));

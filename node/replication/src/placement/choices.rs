@@ -21,7 +21,7 @@ impl Placer {
     }
 
     /// The nodes for the choice of one queue, with their loads while those are cheap to count.
-    fn nodes_for_one_queue(&self) -> Vec<Node> {
+    pub(crate) fn nodes_for_one_queue(&self) -> Vec<Node> {
         self.model_nodes(&if self.has_many_queues() { HashMap::new() } else { self.members_by_node() })
     }
 
@@ -75,11 +75,6 @@ impl Placer {
         let is_free = |id: NodeId| queue.members.iter().all(|member| member.node != id);
         self.metadata.nodes().iter().any(|node| is_free(node.id))
             && self.model_group(queue).next_member(&self.model_nodes(&HashMap::new())).is_some()
-    }
-
-    /// The node for a further member of the queue.
-    pub(crate) fn next_member(&self, queue: &Queue) -> Option<NodeId> {
-        self.model_group(queue).next_member(&self.nodes_for_one_queue())
     }
 
     /// The nodes that bring each queue up to the `size` that an operator asks for. A drained node is the last resort

@@ -110,7 +110,7 @@ impl Placer {
 
     /// Whether a durable queue has one copy, although the cluster has the nodes for more and nobody chose that.
     pub fn lacks_default_replicas(&self, queue: &Queue) -> bool {
-        !queue.location().is_group()
+        (!queue.location().is_group() || (queue.members.len() == 1 && queue.conversion().waits_for.is_some()))
             && self.has_nodes_for_replicas()
             && self.is_meant_to_have_replicas(queue)
             && !self.metadata.is_standby_vhost(&queue.vhost)

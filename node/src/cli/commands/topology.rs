@@ -81,6 +81,7 @@ pub const COMMANDS: &[Command] = &[
                 "mirrored",
                 "conversion",
                 "conversion_progress",
+                "conversion_waits_for",
             ],
             default: &["name", "messages"],
         },

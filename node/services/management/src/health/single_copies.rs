@@ -111,10 +111,10 @@ fn waiting(vhost: &str, missing_flag: Option<&str>) -> Explanation {
         },
         None => Explanation {
             reason,
-            remedy: "They get their replicas a few at a time, while three nodes are in service and all nodes have the \
-                     memory and twice a queue's size in disk space to spare. A queue also waits while its dead letters \
-                     wait for a full target. Watch them with:",
-            command: format!("warren ctl list_queues -p {vhost} name conversion members"),
+            remedy: "They get their replicas a few at a time, once three nodes in service have the memory and twice a \
+                     queue's size in disk space to spare. A queue also waits while its dead letters wait for a full \
+                     target. This shows what each queue lacks:",
+            command: format!("warren ctl list_queues -p {vhost} name members conversion_waits_for"),
         },
     }
 }
@@ -135,6 +135,6 @@ fn not_copied(vhost: &str) -> Explanation {
                  converted them. They would be empty after a failover.",
         remedy: "The primary needs the feature flag warren_0.11.0, and the memory and twice a queue's size in disk space \
                  to spare. Watch the queues there with:",
-        command: format!("warren ctl list_queues -p {vhost} name mirrored conversion"),
+        command: format!("warren ctl list_queues -p {vhost} name mirrored conversion_waits_for"),
     }
 }

@@ -27,6 +27,8 @@ pub struct MirrorInfo {
     pub conversion: Option<&'static str>,
     /// The percentage of its backlog that is copied, while that goes on.
     pub conversion_progress: Option<u8>,
+    /// What it lacks for its conversion or for a further replica, such as "disk space on w3@host3".
+    pub conversion_waits_for: Option<String>,
     /// Its running followers, under the name that monitors of RabbitMQ 3 read.
     pub slave_nodes: Vec<String>,
     /// Those of them that have caught up and vote.
@@ -52,6 +54,7 @@ impl MirrorInfo {
             mirrored,
             conversion,
             conversion_progress: state.handover.map(|_| state.percent),
+            conversion_waits_for: state.waits_for.map(|shortage| broker.mirroring().describe_shortage(shortage)),
             slave_nodes: followers(target.nodes()),
             synchronised_slave_nodes: followers(super::voters(broker, target)),
         })
