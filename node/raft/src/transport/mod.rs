@@ -421,6 +421,9 @@ impl Inner {
     }
 
     fn name_of(&self, node: NodeId) -> String {
+        if node == self.me {
+            return self.identity.name.clone();
+        }
         self.names.lock().get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
 
