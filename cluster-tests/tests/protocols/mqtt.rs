@@ -109,7 +109,7 @@ fn a_durable_queue_keeps_and_syncs_the_messages_of_every_protocol() {
 }
 
 #[test]
-fn a_replicated_queue_keeps_even_the_transient_messages_of_every_protocol() {
+fn a_replicated_queue_keeps_the_messages_of_every_protocol() {
     let claim = PortBlock::new();
     let stomp = claim.amqp(0);
     let mut nodes = Nodes::lay_out(Setup::new().http(), 3, "");
@@ -118,7 +118,7 @@ fn a_replicated_queue_keeps_even_the_transient_messages_of_every_protocol() {
     let extra = json!({"stomp": stomp, "http": nodes.cluster.http_port(0)});
     nodes.pass("durability:before_the_kill", &extra);
     nodes.cluster.flush();
-    nodes.pass("durability:replicas_have_kept", &extra);
+    nodes.pass("durability:after_the_kill", &extra);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, Stop, wait_for, warren_binary};
+use warren_cluster_tests::{Cluster, PortBlock, Pytest, Setup, Stop, amqp, runtime, wait_for, warren_binary};
 
 /// A cluster with HTTP, and with MQTT and the stream protocol on a second claim's ports.
 pub struct Site {
@@ -96,7 +96,7 @@ fn assert_restore_reports_crash(cluster: &mut Cluster, backup: &Path) {
     restore.args(["backup", "-n", cluster[1].name(), "--data-dir"]).arg(cluster[1].data_dir());
     restore.arg("restore").arg(backup).stderr(Stdio::piped());
 
-    // The command opens the file to verify it, to send it, and to look for transient messages.
+    // The command opens the file to verify it, and again to send it.
     replace_with_pipe(&path);
     let running = restore.spawn().unwrap();
     let mut verified = File::create(&path).unwrap();
@@ -113,6 +113,13 @@ fn assert_restore_reports_crash(cluster: &mut Cluster, backup: &Path) {
     });
     cluster[0].stop(Stop::Kill);
     cluster.restart(0);
+    // After a restart, only the queue's depth can prove that nothing was lost. Another publisher takes that proof away.
+    runtime().block_on(async {
+        let (_connection, channel) = amqp::confirm_channel(&cluster[0]).await.unwrap();
+        for _ in 0..10 {
+            amqp::publish_confirmed(&channel, "transient", b"other").await;
+        }
+    });
     sent.write_all(&content).unwrap();
     drop(sent);
 
@@ -125,7 +132,7 @@ fn assert_restore_reports_crash(cluster: &mut Cluster, backup: &Path) {
 }
 
 #[test]
-fn a_killed_node_fails_a_restore_of_transient_messages_and_lets_imports_go_on() {
+fn a_killed_node_fails_a_restore_into_a_busy_queue_and_lets_imports_go_on() {
     let files = TempDir::new().unwrap();
     let mut site = Site::start(Setup::new(), 2);
     site.pass(&files, "crashed:backed_up,crashed:begun");

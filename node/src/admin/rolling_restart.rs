@@ -213,7 +213,7 @@ fn unreplicated(broker: &Broker) -> Vec<String> {
     let queues = health::unreplicated_queues(broker);
     let mut warnings = describe(&queues, |queue| {
         let effect = match is_durable(queue) {
-            true => "pauses, and loses its transient messages",
+            true => "pauses",
             false => "is transient, so it is deleted with its messages",
         };
         format!("{} is only on {}: it {effect}", queue.readable_name, broker.name())

@@ -13,9 +13,6 @@ const STRETCH: u64 = 1024;
 pub(super) struct Tally {
     pub messages: u64,
     pub bytes: u64,
-    /// How many of the messages are not durable.
-    pub transient: u64,
-    pub transient_bytes: u64,
     /// How many of the messages have an expiry time.
     pub expiring: u64,
 }
@@ -23,15 +20,10 @@ pub(super) struct Tally {
 impl Tally {
     /// Counts a message in (`sign` 1) or out (-1).
     pub fn count(&mut self, sign: i64, entry: &Entry) {
-        let bytes = sign * i64::from(entry.body_size);
         self.messages = self.messages.wrapping_add_signed(sign);
-        self.bytes = self.bytes.wrapping_add_signed(bytes);
+        self.bytes = self.bytes.wrapping_add_signed(sign * i64::from(entry.body_size));
         if entry.expires_at_ms != Entry::NEVER {
             self.expiring = self.expiring.wrapping_add_signed(sign);
-        }
-        if !entry.durable {
-            self.transient = self.transient.wrapping_add_signed(sign);
-            self.transient_bytes = self.transient_bytes.wrapping_add_signed(bytes);
         }
     }
 }

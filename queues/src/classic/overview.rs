@@ -3,7 +3,6 @@
 use warren_proto::ids::NodeId;
 
 use super::consumer::Consumer;
-use super::messages::Totals;
 use super::state::Machine;
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta};
 
@@ -92,12 +91,6 @@ impl Machine {
             publishers: self.sessions.iter().filter(|(_, s)| s.enqueuer.is_some()).count() as u64,
             last_active_ms: self.last_active_ms,
         }
-    }
-
-    /// The messages that would not survive a restart, and the bytes of their bodies.
-    pub fn transient(&self) -> (u64, u64) {
-        let Totals { ready, held } = self.messages.totals();
-        (ready.transient + held.transient, ready.transient_bytes + held.transient_bytes)
     }
 
     /// The attached consumers in the order in which they came.

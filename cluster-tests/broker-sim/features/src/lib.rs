@@ -159,7 +159,7 @@ impl Messages {
         self.delay_ms.filter(|_| id.is_multiple_of(11))
     }
 
-    /// All properties of message `id`. Every third has no delivery mode, which a durable queue must keep all the same.
+    /// All properties of message `id`. A durable queue must keep it whatever its delivery mode, so that varies.
     pub fn properties(&self, id: u64) -> Properties {
         let mut headers = FieldTable::new();
         if self.keys {
@@ -176,7 +176,7 @@ impl Messages {
             headers: Some(headers),
             priority: self.priority(id),
             expiration: self.ttl(id).map(|ttl| ShortStr::truncated(&ttl.to_string())),
-            delivery_mode: (!id.is_multiple_of(3)).then_some(2),
+            delivery_mode: [None, Some(1), Some(2)][(id % 3) as usize],
             ..Properties::default()
         }
     }

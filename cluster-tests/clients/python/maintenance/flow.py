@@ -24,6 +24,8 @@ class Run:
     leaving: set[int]
     # Whether the nodes restart with their unreplicated queues.
     restarts: bool
+    # Whether a node may run a release before 0.11, whose unreplicated queues lose QoS 0 messages in a restart.
+    has_old_nodes: bool = False
     command_ended: float = math.inf
     stop_publishing: Event = field(default_factory=Event)
     disconnect: Event = field(default_factory=Event)

@@ -68,8 +68,8 @@ class StoredSession(MqttFlow):
             self.spawn(f"subscriber {member}", (self.consumer_node + member) % 3, connect, self.consume)
 
     def missing(self) -> set[int]:
-        # QoS 0 publishes are transient, and QoS 0 deliveries end with their connection. In both cases, no client can
-        # tell which messages were on their way during the command.
+        # A QoS 0 message is not sent again after its queue has restarted or its connection has ended. In both cases, no
+        # client can tell which messages were on their way during the command.
         disconnected = any(connection.ended for role, connection in self.connections if role != "publisher")
         if (self.published == 0 and self.queue_restarts) or (self.qos == 0 and disconnected):
             return {number for number in self.ledger.missing() if self.ledger.publishes[number].time > self.run.command_ended}
@@ -109,6 +109,9 @@ class AbsentSession(StoredSession):
 
     def works_since(self, start: float) -> bool:
         return len(self.ledger.publishes) > 2 if self.run.command_ended == math.inf else super().works_since(start)
+
+    def missing(self) -> set[int]:
+        return super().missing() if self.run.has_old_nodes else self.ledger.missing()
 
     def lost(self) -> set[int]:
         return self.missing()

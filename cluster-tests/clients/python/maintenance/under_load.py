@@ -45,10 +45,14 @@ def faults(run: Run, flows: list[Flow], earlier_drops: int) -> list[str]:
 
 @contextmanager
 def traffic(
-    vhost: Vhost, leaving: Iterable[int] = (), restarts: bool = False, make_flows: Callable[[Run], Iterable[Flow]] = all_flows
+    vhost: Vhost,
+    leaving: Iterable[int] = (),
+    restarts: bool = False,
+    make_flows: Callable[[Run], Iterable[Flow]] = all_flows,
+    has_old_nodes: bool = False,
 ) -> Iterator[None]:
     """Runs the flows before, during and after the block, and fails if one of them has a fault."""
-    run = Run(vhost, set(leaving), restarts)
+    run = Run(vhost, set(leaving), restarts, has_old_nodes)
     flows = list(make_flows(run))
     for flow in flows:
         flow.declare()

@@ -13,18 +13,22 @@ from mqtt.raw import PUBACK
 # By body, the delivery mode that consumers see.
 KEPT = {
     b"0-9-1 silent": None,
+    b"0-9-1 transient": 1,
     b"0-9-1 persistent": 2,
     b"1.0 without a header": None,
     b"1.0 silent": None,
+    b"1.0 transient": None,
     b"1.0 persistent": 2,
     b"stomp silent": None,
+    b"stomp transient": None,
     b"stomp persistent": 2,
     b"http silent": None,
+    b"http transient": 1,
+    b"mqtt qos 0": None,
     b"mqtt qos 1": 2,
     b"dead in classic": None,
     b"dead in quorum": None,
 }
-TRANSIENT = [b"0-9-1 transient", b"1.0 transient", b"stomp transient", b"http transient", b"mqtt qos 0"]
 
 
 def open_amqp10(case: Case) -> Raw:
@@ -80,27 +84,17 @@ def test_before_the_kill_every_protocol_publishes(case: Case) -> None:
     for kind in ["classic", "quorum"]:
         case.queue(kind, queue_type=kind, message_ttl=1, dead_letter_exchange="", dead_letter_routing_key="kept")
         case.channel.basic_publish("", kind, f"dead in {kind}")
-    becomes(lambda: case.depth("kept"), len(KEPT) + len(TRANSIENT))
+    becomes(lambda: case.depth("kept"), len(KEPT))
     # The sources must have let go, or they would pass their letters on again after the kill.
     becomes(lambda: [case.queues("messages")[kind] for kind in ["classic", "quorum"]], [0, 0])
 
 
-def delivery_modes(case: Case) -> dict[bytes, int | None]:
-    """Takes all that the queue has kept."""
+def test_after_the_kill_every_message_is_there(case: Case) -> None:
     case.vhost = "/"
-    found = {}
+    modes = {}
     while (got := case.channel.basic_get("kept", auto_ack=True))[0]:
-        found[got[2]] = got[1].delivery_mode
-    return found
-
-
-def test_after_the_kill_only_what_said_that_it_is_transient_is_gone(case: Case) -> None:
-    equal(delivery_modes(case), KEPT)
-
-
-def test_replicas_have_kept_every_message(case: Case) -> None:
-    modes = delivery_modes(case)
-    equal((modes.keys() - KEPT.keys(), {body: modes.get(body, "lost") for body in KEPT}), (set(TRANSIENT), KEPT))
+        modes[got[2]] = got[1].delivery_mode
+    equal(modes, KEPT)
 
 
 def test_only_a_confirm_or_a_commit_hurries_a_sync(case: Case) -> None:
@@ -126,13 +120,13 @@ def test_only_a_confirm_or_a_commit_hurries_a_sync(case: Case) -> None:
         lambda: plain.basic_publish("", "q", "x"),
         # Reading flushes the frame.
         lambda: (raw.transfer(presettled, BODY, settled=True), raw.read(0)),
-        lambda: case.channel.basic_publish("", "q", "x", transient),
     ]:
         syncs, by_timer = syncs_of(publish)
         assert syncs <= by_timer, (syncs, by_timer)
 
     for publish in [
         lambda: case.channel.basic_publish("", "q", "x"),
+        lambda: case.channel.basic_publish("", "q", "x", transient),
         lambda: raw.publish(link),
         lambda: (transactional.basic_publish("", "q", "x"), transactional.tx_commit()),
     ]:

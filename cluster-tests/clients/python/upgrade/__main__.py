@@ -28,7 +28,7 @@ def upgrade(primary: Site, standby: Site, old: Path, new: Path) -> None:
     # The standby never runs an older release than its primary.
     up = [(standby, new), (primary, new)]
     back = [(primary, old), (standby, old)]
-    with traffic(Vhost(primary), range(NODES), restarts=True):
+    with traffic(Vhost(primary), range(NODES), restarts=True, has_old_nodes=True):
         for site, release in up + back + up:
             site.restart(release)
             standby.await_copy()

@@ -55,7 +55,7 @@ pub struct QueueStats {
     pub delayed_retry: Option<warren_queues::quorum::DelayedRetry>,
     /// The counts of delays, deduplication and groups.
     pub gates: warren_queues::quorum::GateCounts,
-    /// Messages that would not survive a restart.
+    /// Messages that would not survive a restart: all of a transient queue without replicas, and otherwise none.
     pub transient: u64,
     /// Bytes of their bodies.
     pub transient_bytes: u64,

@@ -99,7 +99,6 @@ impl Import<'_> {
             self.send(&Page::default(), &record)?;
         }
 
-        let mut has_transient = false;
         let mut page = Page::default();
         let mut bytes = 0;
         let mut number = 0;
@@ -110,7 +109,6 @@ impl Import<'_> {
             record.crc32c = crc32c::crc32c_append(record.crc32c, &item.content);
             self.match_earlier(&mut record)?;
 
-            has_transient = has_transient || line::is_transient(&item);
             if record.messages > skip {
                 bytes += item.content.len() + ITEM_BYTES;
                 page.messages.push(item);
@@ -132,7 +130,8 @@ impl Import<'_> {
             progress.warn("the input has no messages".to_owned());
         }
         self.send(&page, &record)?;
-        self.check(&record, has_transient)
+        self.check(&record);
+        Ok(())
     }
 
     /// Gives a notice if the queue's dead letters have no route. It is not an error, because the input does not say
@@ -180,7 +179,7 @@ impl Import<'_> {
     }
 
     /// Accounts for the skipped messages and for those of this run.
-    fn check(&self, record: &ImportProgress, has_transient: bool) -> Result<()> {
+    fn check(&self, record: &ImportProgress) {
         let Import { link, queue, progress, skip, .. } = *self;
         let ImportProgress { mark, unverified, .. } = *record;
         let Some(before) = mark else {
@@ -189,7 +188,7 @@ impl Import<'_> {
             if skip > 0 {
                 progress.notify(format!("{queue} cannot tell whether it has the {skip} messages that are left out"));
             }
-            return Ok(());
+            return;
         };
 
         if unverified > 0 {
@@ -201,6 +200,6 @@ impl Import<'_> {
 
         let arrived = progress.status().balance.arrived();
         let receipt = Receipt { before, confirmed: skip - unverified + arrived, ..Receipt::default() };
-        Filled { queue: queue.clone(), receipt, arrived }.check(link, progress, || Ok(has_transient))
+        Filled { queue: queue.clone(), receipt, arrived }.check(link, progress);
     }
 }

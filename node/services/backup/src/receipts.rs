@@ -6,7 +6,7 @@ use warren_management::Code;
 use warren_metastore::records::QueueMark;
 
 use crate::protocol::Marking;
-use crate::{Link, Progress, QueueName, Result};
+use crate::{Link, Progress, QueueName};
 
 pub const TIME_TO_LIVE: &str = "their time to live";
 pub const LENGTH_LIMIT: &str = "a length limit";
@@ -20,14 +20,9 @@ pub struct Filled {
 }
 
 impl Filled {
-    /// Warns if the queue may have lost messages. `has_transient` is asked only after a restart, as it may read a file.
-    pub fn check(
-        self,
-        link: &dyn Link,
-        progress: &Progress,
-        has_transient: impl FnOnce() -> Result<bool>,
-    ) -> Result<()> {
-        let Filled { queue, mut receipt, arrived } = self;
+    /// Warns if the queue may have lost messages.
+    pub fn check(self, link: &dyn Link, progress: &Progress) {
+        let Filled { queue, receipt, arrived } = self;
         let warn = |count: u64, finding: String| {
             progress.account(|balance| balance.unverify(count));
             progress.warn(format!(
@@ -39,18 +34,12 @@ impl Filled {
         let after = match link.mark(&queue, Marking::Current) {
             Ok(Some(mark)) => Some(mark),
             Err(error) if error.code() == Code::NotFound => None,
-            Ok(None) | Err(_) => {
-                warn(receipt.given(), "could not be checked at the end".to_owned());
-                return Ok(());
-            }
+            Ok(None) | Err(_) => return warn(receipt.given(), "could not be checked at the end".to_owned()),
         };
-        if after.is_some_and(|after| receipt.spans_restart(&after)) {
-            receipt.has_transient = has_transient()?;
-        }
 
         match receipt.check(after.as_ref(), 0) {
             Ok(()) => {
-                let Some(after) = after else { return Ok(()) };
+                let Some(after) = after else { return };
                 let gone = arrived.saturating_sub(after.depth);
                 let removed = receipt.removed(&after);
                 let evicted = removed.evicted.min(gone);
@@ -63,7 +52,6 @@ impl Filled {
             }
             Err(loss) => warn(receipt.unverified(loss), loss.to_string()),
         }
-        Ok(())
     }
 }
 

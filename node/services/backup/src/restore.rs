@@ -13,7 +13,6 @@ use warren_metastore::records::QueueMark;
 
 use crate::access::Target;
 use crate::definitions::{Definitions, ExceededLimits, Steps};
-use crate::format::line;
 use crate::format::manifest::{Limits, QueueEntry};
 use crate::format::page::Page;
 use crate::leases::holding;
@@ -101,7 +100,7 @@ struct Restore<'a> {
     progress: &'a Progress,
     declared_limits: BTreeMap<[String; 2], Limits>,
     /// The queues that have got all their messages, from this run or an earlier one.
-    filled: Mutex<Vec<(QueueEntry, Filled)>>,
+    filled: Mutex<Vec<Filled>>,
     /// The error of the first queue that could not be filled.
     failure: Mutex<Option<Error>>,
 }
@@ -194,8 +193,8 @@ impl Restore<'_> {
 
         // Check the queues before starting shovels and federation links, which would remove messages from them.
         let filled = std::mem::take(&mut *self.filled.lock());
-        for (entry, queue) in filled {
-            queue.check(link, progress, || self.has_transient(&entry))?;
+        for queue in filled {
+            queue.check(link, progress);
         }
         self.failure.lock().take().map_or(Ok(()), Err)?;
         self.store_records(&link_state.into_page(&steps))?;
@@ -389,7 +388,7 @@ impl Restore<'_> {
         }
         if let Some(before) = before {
             let receipt = Receipt { before, confirmed: arrived, ..Receipt::default() };
-            self.filled.lock().push((entry.clone(), Filled { queue, receipt, arrived }));
+            self.filled.lock().push(Filled { queue, receipt, arrived });
         }
         self.progress.update(|status| status.queues_done += 1);
         Ok(())
@@ -411,16 +410,6 @@ impl Restore<'_> {
         // Without `append`, count from a depth of 0: any messages at the time of the mark came from an interrupted page
         // of this backup.
         Ok(mark.map(|mark| QueueMark { depth: if self.options.append { mark.depth } else { 0 }, ..mark }))
-    }
-
-    fn has_transient(&self, entry: &QueueEntry) -> Result<bool> {
-        let file = entry.pages();
-        let mut found = false;
-        self.archive.read(&file, &mut |_, page| {
-            found = found || self.archive.decode(&file, page)?.messages.iter().any(line::is_transient);
-            Ok(())
-        })?;
-        Ok(found)
     }
 
     fn put_pages(&self, entry: &QueueEntry, first: u64, given: &mut Given) -> Result<()> {

@@ -416,7 +416,7 @@ impl Pump {
             self.held_bytes -= held.message.encoded_len();
             self.forwarded += 1;
             if let Some(counter) = &self.counter {
-                counter.count(&held.message);
+                counter.count();
             }
             if !self.acknowledge(held.tag) && self.mode == AckMode::OnPublish {
                 arrived += 1;

@@ -24,8 +24,6 @@ pub struct Receipt {
     pub confirmed: u64,
     /// Further ones that it may have confirmed to a run that was killed.
     pub uncounted: u64,
-    /// Whether any of the confirmed ones says that it is transient.
-    pub has_transient: bool,
 }
 
 /// Why a queue may have lost messages. The text follows the queue's name.
@@ -76,10 +74,10 @@ impl Receipt {
 
         let expected = before.depth.saturating_add(self.confirmed);
         if self.spans_restart(after) {
-            // Messages that are not transient survive a restart of the process. A reboot may have lost them, since the
-            // node may run without `classic_queue.fsync`. A restart also forgets purges and may find corrupt files, so
+            // A durable queue's messages survive a restart of the process. A reboot may have lost them, since the node
+            // may run without `classic_queue.fsync`. A restart also forgets purges and may find corrupt files, so
             // require exactly the expected depth.
-            let is_written = !self.has_transient && self.uncounted == 0 && after.boot.is_some();
+            let is_written = self.uncounted == 0 && after.boot.is_some();
             let is_kept = is_written && after.boot == before.boot && after.depth == expected;
             return if is_kept { Ok(()) } else { Err(Loss::Restarted) };
         }
@@ -180,13 +178,14 @@ mod tests {
 
     #[test]
     fn other_clients_neither_hide_a_loss_nor_look_like_one() {
-        let receipt = Receipt { has_transient: true, ..receipt(Some(1)) };
+        let receipt = receipt(Some(1));
         for depth in [0, 15, 100] {
             let after = QueueMark { depth, ..receipt.before };
             assert_eq!(receipt.check(Some(&after), 0), Ok(()));
             assert_eq!(receipt.check(Some(&QueueMark { queue: Some(2), ..after }), 0), Err(Loss::Deleted));
             assert_eq!(receipt.check(Some(&QueueMark { purge: Some(2), ..after }), 0), Err(Loss::Purged));
-            assert_eq!(receipt.check(Some(&QueueMark { process: 2, ..after }), 0), Err(Loss::Restarted));
+            let rebooted = QueueMark { process: 2, boot: Some(2), ..after };
+            assert_eq!(receipt.check(Some(&rebooted), 0), Err(Loss::Restarted));
         }
         assert_eq!(receipt.check(None, 0), Err(Loss::Deleted));
     }

@@ -10,7 +10,8 @@ pub struct Tally {
     pub epoch: u32,
     /// Messages that the link has brought from the upstream.
     pub forwarded: u64,
-    /// The forwarded messages that said that they are transient.
+    /// The forwarded messages that a restart of their queue's node loses. Only a node before 0.11 has any: those that
+    /// say that they are transient.
     pub transient: u64,
     /// Messages that the link has moved to the upstream.
     pub returned: u64,

@@ -118,7 +118,6 @@ fn route(
         arena.reserve(ARENA);
     }
     let message = Message::from_amqp10(arena, exchange, key.as_bytes(), sections, Bytes::new());
-    let message = if sections.header.durable == Some(false) { message.marked_transient() } else { message };
     let route = publisher.route(exchange, &keys, Some(&message));
     let route = route.map_err(|error| match &error {
         // Unlike a missing permission, this ends only the link.

@@ -21,8 +21,6 @@ pub struct Envelope<'a> {
     pub destination: Destination<'a>,
     properties: Properties,
     attributes: Attributes,
-    /// Whether the frame has `persistent:false`, which the properties do not show.
-    is_transient: bool,
 }
 
 impl Connection {
@@ -49,8 +47,7 @@ impl Connection {
             |_| Fault::Unacceptable(InvalidHeader { name: "expiration", expected: "a number of milliseconds" });
         let ttl_ms = properties.expiration.as_deref().map(parse_expiration).transpose().map_err(invalid)?;
         let attributes = Attributes { delivery_count: 0, priority: properties.priority, ttl_ms };
-        let is_transient = headers.flag("persistent") == Some(false);
-        Ok(Envelope { destination, properties, attributes, is_transient })
+        Ok(Envelope { destination, properties, attributes })
     }
 
     pub(super) async fn send(&mut self, frame: &Frame, headers: &Headers<'_>) -> Result<(), End> {
@@ -131,7 +128,6 @@ impl Connection {
             arena.reserve(ARENA);
         }
         let message = Message::published(Format::Annotated, arena, exchange, key.as_bytes(), block, false, body);
-        let message = if envelope.is_transient { message.marked_transient() } else { message };
         let message = QueuedMessage {
             head: message.head().clone(),
             body: message.body().clone(),

@@ -80,11 +80,7 @@ impl ClassicQueue {
         self.update(|state, _| {
             for entry in state.machine.page(positions.start..end, PAGE_MESSAGES) {
                 let found = keys.binary_search_by_key(&entry.position, |(position, _)| *position);
-                // A transient message in a durable queue gets no key. It would suppress a persistent duplicate, and a
-                // restart would then lose both.
-                if let Some(key) = found.ok().and_then(|at| keys[at].1)
-                    && (entry.durable || !self.record.durable)
-                {
+                if let Some(key) = found.ok().and_then(|at| keys[at].1) {
                     state.machine.restore_key(entry.position, key);
                 }
             }

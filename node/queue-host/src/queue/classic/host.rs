@@ -9,6 +9,7 @@ use rustc_hash::FxHashMap;
 use warren_classic_store::{JOURNAL, Recovered, Store, StoreConfig, StoreError, StoreStats};
 use warren_cluster::clock::now_ms;
 use warren_env::random;
+use warren_env::time::Instant;
 use warren_metastore::records::Queue;
 use warren_proto::ids::{GroupId, NodeId};
 use warren_proto::table::FieldTable;
@@ -84,6 +85,8 @@ pub struct ClassicHost {
     gone: Mutex<BTreeSet<NodeId>>,
     /// Counts the deleted queues that still have dead letters.
     draining: Meter,
+    /// The messages that the store has recovered arrived before this.
+    pub(super) started: Instant,
 }
 
 impl ClassicHost {
@@ -92,7 +95,8 @@ impl ClassicHost {
         let Machines { by_group: recovered, journals, journal_end } = machines;
         *cx.journal.next_position.lock() = journal_end;
         let queues = RwLock::new(Queues { recovered, journals, ..Queues::default() });
-        ClassicHost { cx: Arc::new(cx), queues, gone: Mutex::default(), draining: Meter::new(usize::MAX) }
+        let draining = Meter::new(usize::MAX);
+        ClassicHost { cx: Arc::new(cx), queues, gone: Mutex::default(), draining, started: Instant::now() }
     }
 
     /// Lets queues start. The metadata has to be current: queues act on their policies at once. `retired`: transient
@@ -274,7 +278,8 @@ impl ClassicHost {
             None => self.queues.read().running.values().cloned().collect(),
         };
         let read = |queue: Arc<ClassicQueue>| {
-            let mut stats = super::stats::stats(&queue.state.lock(), self.cx.queue_transport.evictions());
+            let mut stats =
+                super::stats::stats(&queue.state.lock(), queue.is_durable(), self.cx.queue_transport.evictions());
             if stats.messages() > 0 {
                 (stats.in_memory, stats.memory_bytes) = self.cx.store.in_memory(queue.record.group);
             }

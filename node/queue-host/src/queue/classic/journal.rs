@@ -152,7 +152,7 @@ impl Journal {
     }
 
     /// Accounts for letters that have left the store, and removes the record of each run that has no letters left.
-    /// Transient letters have no records.
+    /// The letters of a transient queue and those of refused publishes have no records.
     pub fn release(&mut self, store: &Store, letters: &[Letter]) {
         let mut finished = MsgIds::new();
         for letter in letters {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use warren_classic_store::NewMessage;
 use warren_metastore::records::MqttShare;
-use warren_proto::message::head_is_transient;
 use warren_queues::Origin;
 use warren_queues::classic::{Content, Publish, Published};
 use warren_queues::outbox::Stamp;
@@ -16,14 +15,14 @@ use crate::queue::put::Mark;
 use crate::queue_rpc::protocol::{EnqueueOutcome, QueueEvent, QueuedMessage};
 
 impl ClassicQueue {
-    /// Whether messages must outlast a restart, unless they are transient. The queue of an MQTT shared subscription can
-    /// become durable while it holds them, and before this node learns of that.
+    /// Whether the queue's messages must outlast a restart. The queue of an MQTT shared subscription can become durable
+    /// while it holds messages, and before this node learns of that.
     pub(super) fn is_durable(&self) -> bool {
         self.record.durable || self.record.name.starts_with(MqttShare::QUEUE_PREFIX)
     }
 
-    /// Takes messages with consecutive sequence numbers from `first` on. With `needs_sync`, the reply waits until
-    /// those that must outlast a restart are synced, or have left the queue.
+    /// Takes messages with consecutive sequence numbers from `first` on. With `needs_sync`, a durable queue replies
+    /// only once the messages are synced, or have left the queue.
     pub(super) fn publish(
         self: &Arc<Self>,
         state: &mut State,
@@ -33,7 +32,7 @@ impl ClassicQueue {
         may_repeat: bool,
         needs_sync: bool,
     ) {
-        let durable_queue = self.is_durable();
+        let durable = self.is_durable();
         let deduplicates = state.machine.deduplication().is_some();
         let counts_before = state.machine.gate_counts();
 
@@ -44,12 +43,9 @@ impl ClassicQueue {
         for (seq, QueuedMessage { head, body, attributes }) in (first.seq..).zip(messages) {
             let (stamp, head) = Stamp::split(head);
             let (mark, head) = Mark::split(head).map_or((None, head), |(mark, head)| (Some(mark), head));
-            let has_key = deduplicates;
-            let handling = if has_key { deduplication::handling(head) } else { Default::default() };
+            let handling = if deduplicates { deduplication::handling(head) } else { Default::default() };
 
             let origin = Some(Origin { seq, ..first });
-            // A message with a deduplication key is stored durably, since it may suppress persistent duplicates.
-            let durable = durable_queue && (!head_is_transient(head) || handling.key.is_some());
             holds_deliveries = holds_deliveries || durable && self.is_delivered_synced(head);
             let message = Content { head_size: head.len() as u32, body_size: body.len() as u32, durable };
             let publish =

@@ -278,7 +278,7 @@ impl ClassicQueue {
         if let (count @ 1.., _) = state.dead_letters() {
             let queue = &*self.record.name;
             let vhost = &*self.record.vhost;
-            tracing::warn!(queue, vhost, count, "stopping with pending dead letters; persistent ones are kept");
+            tracing::warn!(queue, vhost, count, "stopping with pending dead letters; a durable queue keeps them");
         }
         state.letters().map(|letter| letter.position).chain(state.machine.delivered_positions()).collect()
     }

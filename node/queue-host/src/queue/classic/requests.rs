@@ -60,7 +60,8 @@ impl ClassicQueue {
                 }
                 QueueItem::Stat { correlation, renew } => {
                     let evictions = self.cx.queue_transport.evictions();
-                    let mut stats = if renew { counts(state, evictions) } else { stats(state, evictions) };
+                    let mut stats =
+                        if renew { counts(state, evictions) } else { stats(state, self.is_durable(), evictions) };
                     if renew {
                         state.machine.renew(now_ms);
                     } else {

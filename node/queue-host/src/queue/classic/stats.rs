@@ -14,7 +14,7 @@ pub(super) fn counts(state: &State, evictions: &Evictions) -> QueueStats {
     QueueStats::of_declare(ready, consumers - evicted)
 }
 
-pub(super) fn stats(state: &State, evictions: &Evictions) -> QueueStats {
+pub(super) fn stats(state: &State, is_durable: bool, evictions: &Evictions) -> QueueStats {
     let machine = &state.machine;
     let overview = machine.overview();
     let evicted = evictions.evicted();
@@ -23,7 +23,7 @@ pub(super) fn stats(state: &State, evictions: &Evictions) -> QueueStats {
         tag: consumer.id.tag,
         session: consumer.id.session,
         ack_required: consumer.meta.ack,
-        prefetch: consumer.prefetch,
+        prefetch: if consumer.meta.ack { consumer.prefetch } else { 0 },
         status: match machine.active_consumer() {
             _ if consumer.cut_off => ConsumerStatus::Suspected,
             Some(active) if active == consumer.key => ConsumerStatus::SingleActive,
@@ -38,7 +38,7 @@ pub(super) fn stats(state: &State, evictions: &Evictions) -> QueueStats {
         user: String::from_utf8_lossy(&consumer.meta.username).into_owned(),
     });
 
-    let (transient, transient_bytes) = machine.transient();
+    let (transient, transient_bytes) = if is_durable { (0, 0) } else { (overview.messages, overview.bytes) };
     let (dead, dead_bytes) = state.dead_letters();
     QueueStats {
         gates: machine.gate_counts(),

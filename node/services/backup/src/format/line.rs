@@ -273,11 +273,6 @@ pub fn message(item: &Item) -> Option<Message> {
     Message::parse(Record::parse(record).container("", offset, &mut BytesMut::new())).ok()
 }
 
-/// Whether the message says that it is transient, so that an unreplicated queue loses it in a restart.
-pub fn is_transient(item: &Item) -> bool {
-    message(item).is_some_and(|message| message.is_transient())
-}
-
 fn decode(field: &'static str, text: &str) -> Result<Vec<u8>, LineError> {
     // Some encoders wrap lines.
     let unwrapped = |_| BASE64_STANDARD.decode(text.replace(['\r', '\n'], ""));

@@ -27,7 +27,7 @@ pub struct LinkReceipt {
     counters: Counters,
     #[serde(default)]
     tallies: Tallies,
-    /// How many of the receipt's messages are known not to be transient.
+    /// How many of the receipt's messages are known to outlast a restart. A target before 0.11 loses transient ones.
     #[serde(default)]
     persistent: u64,
     /// The target queue may hold messages that the link forwarded, but did not answer the latest poll.
@@ -103,7 +103,6 @@ impl LinkReceipt {
         self.receipt.confirmed += counted;
         self.receipt.uncounted += uncounted;
         self.persistent += counted.saturating_sub(carried.transient);
-        self.receipt.has_transient = self.transient() > 0;
         carried
     }
 

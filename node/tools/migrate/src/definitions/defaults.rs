@@ -52,8 +52,8 @@ impl Difference {
                  copy, set classic_queue.default_replicas = 1 before the import"
             }
             Difference::ClassicDurability => {
-                "a durable classic queue syncs before it confirms, and keeps messages without a delivery mode; for \
-                 RabbitMQ's behaviour on one node, set classic_queue.fsync = false and publish with delivery_mode 1"
+                "a durable classic queue syncs before it confirms, and keeps every message whatever its delivery mode; \
+                 to confirm before the sync on one node, as RabbitMQ does, set classic_queue.fsync = false"
             }
             Difference::StreamSync => "a stream syncs before it confirms, and no setting changes that",
             Difference::DeadLettersWait => {

@@ -103,7 +103,6 @@ impl TargetAccount {
         self.moved += turn.ledger.arrived();
         self.unverified += turn.unverified;
         self.receipt.confirmed += turn.ledger.arrived() - turn.unverified;
-        self.receipt.has_transient |= turn.has_transient;
         for (second, count) in &turn.deadlines {
             *self.deadlines.entry(deadline.map_or(*second, |at| (at / 1000).min(*second))).or_default() += count;
         }

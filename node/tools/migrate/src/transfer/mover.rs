@@ -38,7 +38,6 @@ pub struct TurnStats {
     /// The other confirmed messages, counted by the Unix second in which they expire at the earliest. Empty for a
     /// target with exact puts (Warren's publishes that keep a message's delivery count and due time).
     pub deadlines: BTreeMap<u64, u64>,
-    pub has_transient: bool,
     /// The messages that are still ready or held by this command, if the queue could be asked.
     pub left: Option<u64>,
     pub problem: Option<String>,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use warren_client::amqp091::{Error, Event};
 use warren_proto::amqp091::{
     BasicAck, BasicCancel, BasicConsume, BasicDeliver, BasicGet, BasicNack, BasicQos, Content, FieldTable, Method,
-    PropertiesRef, PutTerms, ShortStr,
+    PutTerms, ShortStr,
 };
 
 use crate::amqp::{Channel, REPLY_TIMEOUT};
@@ -25,8 +25,6 @@ pub struct Delivery {
     /// The encoded properties. Empty if `terms` has the message's stored head instead.
     pub properties: Bytes,
     pub body: Bytes,
-    /// Whether it says that it is transient, so that a restart of an unreplicated queue loses it.
-    pub is_transient: bool,
     pub is_redelivered: bool,
     /// The message's state in its queue, such as its due time. Only Warren's HTTP API reports it, not an AMQP delivery.
     pub terms: PutTerms,
@@ -38,7 +36,6 @@ impl From<Content<BasicDeliver>> for Delivery {
             tag: method.delivery_tag,
             exchange: method.exchange.to_string(),
             routing_key: method.routing_key.as_bytes().to_vec(),
-            is_transient: PropertiesRef::locate(&properties).is_ok_and(|located| located.is_transient()),
             is_redelivered: method.redelivered,
             properties,
             body,

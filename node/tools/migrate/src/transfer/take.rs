@@ -80,7 +80,6 @@ impl Taken {
         let head = is_exact.then(|| message.head().clone());
         Some(Delivery {
             tag,
-            is_transient: message.is_transient(),
             is_redelivered: false,
             exchange: message.exchange().to_owned(),
             routing_key: message.routing_key().to_vec(),

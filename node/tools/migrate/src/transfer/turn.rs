@@ -339,7 +339,6 @@ impl QueueTransfer<'_> {
                 self.moved.push(delivery.tag);
                 self.outcome.ledger.confirm(1);
                 self.outcome.repeated += u64::from(delivery.is_redelivered && self.findings.was_emptied);
-                self.outcome.has_transient |= delivery.is_transient;
             }
             !is_moved
         });

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_client::Tally;
-use warren_proto::message::Message;
 
 use super::used::UsedLinks;
 use crate::job::{JobId, Jobs, Key};
@@ -35,13 +34,10 @@ pub struct Counter {
 }
 
 impl Counter {
-    pub fn count(&self, message: &Message) {
+    pub fn count(&self) {
         let mut tally = self.tally.lock();
         match self.direction {
-            Direction::Forward => {
-                tally.forwarded += 1;
-                tally.transient += u64::from(message.is_transient());
-            }
+            Direction::Forward => tally.forwarded += 1,
             Direction::Back => tally.returned += 1,
         }
     }
