@@ -43,6 +43,8 @@ pub struct OldestDelivery {
 pub enum Arrival {
     /// At this time, ms.
     At(u64),
+    /// At this time, ms, or earlier.
+    Before(u64),
     /// Before the node started.
     Restored,
     /// At the time of the log entry with this index.

@@ -130,6 +130,12 @@ impl<C: Schedulable> Consumers<C> {
         common.in_service = can_receive;
     }
 
+    /// Fills the service queue after a handover, beginning with the consumers in `turns`.
+    pub fn schedule_all(&mut self, turns: &[ConsumerKey]) {
+        let keys: Vec<_> = turns.iter().chain(self.by_key.keys()).copied().collect();
+        keys.into_iter().for_each(|key| self.reschedule(key));
+    }
+
     /// Changes a consumer's priority. If the priority differs, the consumer leaves the service queue until the caller
     /// reschedules it.
     pub fn set_priority(&mut self, key: ConsumerKey, priority: i32) {

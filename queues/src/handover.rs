@@ -16,10 +16,11 @@ use std::collections::BTreeMap;
 
 use warren_proto::ids::SessionRef;
 
-use crate::classic::{Entry, Packed, Rejections};
+use crate::classic::{ConsumerTimeout, Entry, Packed, Rejections};
 use crate::consumer::{ConsumerId, ConsumerKey, ConsumerMeta};
 use crate::msg_ids::MsgIds;
 use crate::outbox::Receipts;
+use crate::put::Allowance;
 use crate::withholding::Withholding;
 
 /// Messages that are still to be copied, at a few bytes each. Yields them by ascending id.
@@ -150,6 +151,12 @@ impl Copies {
         Some(run.new + (id - run.old))
     }
 
+    /// The id of the copy of the first message whose old id is at least `id`.
+    pub(crate) fn first_new_id_from(&self, id: u64) -> Option<u64> {
+        let run = self.runs.get(self.runs.partition_point(|run| run.old + u64::from(run.count) <= id))?;
+        Some(run.new + id.saturating_sub(run.old))
+    }
+
     /// Marks a message's copy as used by the new machine, and returns the entry under its new id.
     pub(crate) fn claim(&mut self, entry: Entry) -> Result<Entry, NotCopied> {
         let id = entry.position;
@@ -174,6 +181,10 @@ pub(crate) struct Clients {
     pub rejections: BTreeMap<SessionRef, Rejections>,
     pub receipts: Receipts,
     pub consumers: Vec<MovedConsumer>,
+    /// The consumers that can take a message, in the order of their turns.
+    pub turns: Vec<ConsumerKey>,
+    /// How far puts have taken the queue beyond its limits. Without it, the new machine would drop those messages.
+    pub allowance: Allowance,
     /// No consumer ever had a higher key. Keys are not used again, since acknowledgements may be late.
     pub last_key: u64,
     pub last_active_ms: u64,
@@ -188,7 +199,9 @@ pub(crate) struct MovedConsumer {
     pub role: ConsumerRole,
     pub flow: Flow,
     pub withholding: Withholding,
-    pub timeout_ms: Option<u64>,
+    /// Whether its node is lost. It then holds no messages.
+    pub cut_off: bool,
+    pub timeout: ConsumerTimeout,
     pub next_msg_id: u64,
     /// Message id, message, and when it was handed out.
     pub held: Vec<(u64, Entry, u64)>,

@@ -42,6 +42,7 @@ pub mod quorum;
 pub mod stream;
 
 mod annotations;
+mod arrivals;
 mod backlog;
 mod checked_out;
 mod consumer;

@@ -9,3 +9,9 @@ pub(crate) fn exceeds((messages, bytes): (u64, u64), max_length: Option<u64>, ma
 pub(crate) fn time_to_live(of_message: Option<u64>, of_queue: Option<u64>) -> Option<u64> {
     of_message.into_iter().chain(of_queue).min()
 }
+
+/// When a message expires that reaches a classic queue at `now_ms`.
+pub(crate) fn classic_expiry(now_ms: u64, ttl_ms: u64) -> u64 {
+    // Add 1 ms to any time but 0, because the clock is rounded down and no message may expire early.
+    now_ms.saturating_add(ttl_ms).saturating_add(u64::from(ttl_ms > 0))
+}

@@ -35,6 +35,7 @@ impl Machine {
             return;
         }
         self.expire(now_ms, fx);
+        self.shrink_allowance();
         while self.config.overflow == Overflow::DropHead
             && self.exceeds_allowance()
             && let Some(entry) = self.messages.pop()

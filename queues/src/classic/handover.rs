@@ -1,6 +1,6 @@
 //! The classic machine's side of a [handover](crate::handover).
 
-use super::config::{Config, ConsumerTimeout};
+use super::config::Config;
 use super::consumer::{Consumer, DeliveryWindow, Held, Kind, Lifecycle};
 use super::entry::Entry;
 use super::event::Events;
@@ -44,7 +44,9 @@ impl Machine {
             publishers: self.sessions.publishers().collect(),
             rejections: self.rejections.clone(),
             receipts: self.receipts.clone(),
-            consumers: self.consumers.iter().map(|consumer| moved(consumer, &self.config)).collect(),
+            consumers: self.consumers.iter().map(moved).collect(),
+            turns: self.consumers.service().iter().map(|(_, key)| key).collect(),
+            allowance: self.allowance,
             last_key: self.last_key,
             last_active_ms: self.last_active_ms,
         }
@@ -57,14 +59,22 @@ impl Machine {
         clients: Clients,
         copies: &mut Copies,
     ) -> Result<Self, NotCopied> {
-        let Clients { publishers, rejections, receipts, consumers, last_key, last_active_ms } = clients;
-        let mut machine =
-            Machine { config, next_position, rejections, receipts, ..Machine::new(last_active_ms, last_key) };
+        let Clients { publishers, rejections, receipts, consumers, turns, allowance, last_key, last_active_ms } =
+            clients;
+        let mut machine = Machine {
+            config,
+            next_position,
+            rejections,
+            receipts,
+            allowance,
+            ..Machine::new(last_active_ms, last_key)
+        };
         ready.try_for_each(|entry| copies.claim(entry).map(|entry| machine.messages.restore_ready(entry)))?;
         for (session, next_seq) in publishers {
             machine.sessions.enqueuer_or_insert(session, &mut Events::new()).next_seq = next_seq;
         }
         consumers.into_iter().try_for_each(|consumer| machine.adopt(consumer, copies))?;
+        machine.consumers.schedule_all(&turns);
         Ok(machine)
     }
 
@@ -84,7 +94,8 @@ impl Machine {
             prefetch,
             meta: moved.meta,
             withholding: moved.withholding,
-            timeout: ConsumerTimeout { own_ms: moved.timeout_ms, default_ms: None },
+            cut_off: moved.cut_off,
+            timeout: moved.timeout,
             held: CheckedOut::restore(moved.next_msg_id, held.collect::<Result<_, _>>()?),
             ..new_consumer(&moved.id, moved.key, Kind::Subscription, window)
         };
@@ -101,13 +112,12 @@ impl Machine {
             self.attached += u64::from(consumer.attached());
             self.sessions.consumer_added(moved.id.session, &mut Events::new());
             self.consumers.insert(consumer);
-            self.consumers.reschedule(moved.key);
         }
         Ok(())
     }
 }
 
-fn moved(consumer: &Consumer, config: &Config) -> MovedConsumer {
+fn moved(consumer: &Consumer) -> MovedConsumer {
     MovedConsumer {
         id: consumer.common.id.clone(),
         key: consumer.common.key,
@@ -126,7 +136,8 @@ fn moved(consumer: &Consumer, config: &Config) -> MovedConsumer {
             DeliveryWindow::Credit { credit, delivery_count } => Flow::Credit { credit, delivery_count },
         },
         withholding: consumer.withholding,
-        timeout_ms: consumer.timeout.own_ms.or(config.consumer_timeout_ms).or(consumer.timeout.default_ms),
+        cut_off: consumer.cut_off,
+        timeout: consumer.timeout,
         next_msg_id: consumer.held.next_id(),
         held: consumer.held.iter().map(|(msg_id, held)| (msg_id, held.entry, held.since_ms)).collect(),
     }

@@ -234,9 +234,7 @@ impl Machine {
             position,
             expires_at_ms: match retention::time_to_live(attributes.ttl_ms, self.config.message_ttl_ms) {
                 None => Entry::NEVER,
-                Some(0) => now_ms,
-                // Add 1 ms, because the clock is rounded down and no message may expire early.
-                Some(ttl_ms) => now_ms.saturating_add(ttl_ms).saturating_add(1),
+                Some(ttl_ms) => retention::classic_expiry(now_ms, ttl_ms),
             },
             head_size,
             body_size,

@@ -10,6 +10,7 @@ use super::departures::Departures;
 use super::entry::Entry;
 use super::messages::Messages;
 use super::publish::Rejections;
+use crate::arrivals::Arrivals;
 use crate::consumer::ConsumerKey;
 use crate::consumers::Consumers;
 use crate::drops::Drops;
@@ -27,7 +28,7 @@ pub struct Machine {
     pub(super) config: Config,
     pub(super) messages: Messages,
     pub(super) next_position: u64,
-    pub(super) arrivals: super::backlog::Arrivals,
+    pub(crate) arrivals: Arrivals,
     pub(super) departures: Departures,
     pub(crate) drops: Drops,
     pub(super) sessions: Sessions,

@@ -37,9 +37,10 @@ impl Queue {
         self.not_ready().chain(self.messages.returns().iter()).chain(admitted).chain(blocked)
     }
 
-    /// The arrival of the oldest message that is ready or unacknowledged.
-    pub fn oldest_arrival(&self) -> Option<Arrival> {
-        self.longest_waiting().first().map(|oldest| Arrival::InLog(oldest.index()))
+    /// When a message arrived. Its log entry has that time, unless a conversion has copied the message there.
+    pub fn arrival_of(&self, message: Reference) -> Arrival {
+        let mirror = self.mirror.as_ref().filter(|mirror| message <= mirror.last_copy);
+        mirror.and_then(|mirror| mirror.arrivals.of(message.0)).unwrap_or(Arrival::InLog(message.index()))
     }
 
     /// The few ready or unacknowledged messages that may have waited longest, in the order of their publishing. The

@@ -16,6 +16,10 @@ use crate::defect::{Defect, broken};
 use crate::msg_ids::Run;
 use crate::withholding::Withholding;
 
+/// The timeout of a mirrored queue's consumer that has no other, about a century. A message's deadline is the only record
+/// of when it was delivered, which a classic queue shows in listings and needs when it is given a timeout.
+pub(super) const ENDLESS_TIMEOUT_MS: u64 = 100 * 365 * 86_400_000;
+
 /// Whether a consumer stands for a subscription or for one `basic.get`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -38,7 +42,7 @@ pub(super) enum Lifecycle {
 /// Whether a consumer's timeout changes with the queue's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TimeoutSource {
-    /// The consumer asked for its timeout, attached before version 9, or was handed over by a classic queue.
+    /// The consumer asked for its timeout, attached before version 9, or was handed over by a classic queue of 0.10.
     Fixed,
     /// The consumer has the queue's timeout, or its node's default while the queue has none.
     Queue { default_ms: Option<u64> },
@@ -181,7 +185,7 @@ impl Schedulable for Consumer {
     fn can_receive(&self) -> bool {
         let up = self.lifecycle == Lifecycle::Up
             || (self.lifecycle == Lifecycle::Quiescing && broken(Defect::QuiescingServed));
-        let is_held_back = self.withholding.is_in_force() || self.isolated_until().is_some();
+        let is_held_back = self.withholding.is_in_force() || self.has_full_window();
         up && !self.waiting && !is_held_back && self.is_responsive() && self.credit() > 0
     }
 }

@@ -26,6 +26,14 @@ impl Queue {
             let Some(consumer) = self.consumers.next() else {
                 return;
             };
+            // A message on its last try must not join a suspect, whose crash would take it beyond the delivery limit.
+            if consumer.isolated_until().is_some()
+                && self.messages.requeued_heads().any(|message| self.config.is_last_try(message))
+            {
+                consumer.reset_window();
+                continue;
+            }
+
             let Some(mut message) = self.messages.take(meta.version) else {
                 return;
             };
@@ -41,6 +49,9 @@ impl Queue {
             // No message crashes a shovel, which may hold one without a route for good.
             let is_mover = || TableRef::new(&consumer.meta.args).get(MOVER_ARGUMENT).is_some();
             let isolation_ms = self.config.isolation_ms(&message).filter(|_| !is_mover());
+            if isolation_ms.is_some() && self.config.is_last_try(&message) {
+                consumer.reset_window();
+            }
             deliver(consumer, message, deadline, fx);
 
             let isolated_until = When::from(isolation_ms.map(|ms| meta.ts_ms.saturating_add(ms)));

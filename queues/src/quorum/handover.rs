@@ -5,16 +5,16 @@ use warren_proto::ids::Reference;
 use super::Reply;
 use super::command::Mode;
 use super::config::Config;
-use super::consumer::{Consumer, Kind, Lifecycle};
+use super::consumer::{Consumer, ENDLESS_TIMEOUT_MS, Kind, Lifecycle, TimeoutSource};
 use super::effects::Effects;
 use super::handling::Features;
 use super::messages::{Gates, Message, When};
 use super::mirror::{ClassicRules, Custody, Mirror, Promotion};
 use super::state::{Meta, Queue};
 use super::subscription::new_consumer;
-use super::version::MV4;
+use super::version::{MV4, OLDEST_SERVED};
 use crate::checked_out::CheckedOut;
-use crate::classic::{self, Entry};
+use crate::classic::{self, ConsumerTimeout, Entry};
 use crate::handover::{Backlog, Clients, ConsumerRole, Copies, Flow, MovedConsumer, NotCopied};
 use crate::outbox::{Letter, Outbox};
 use crate::purges::RecentPurges;
@@ -28,12 +28,14 @@ impl Queue {
         purges: RecentPurges,
         copies: &mut Copies,
     ) -> Result<Queue, NotCopied> {
-        let Clients { publishers, rejections, receipts, consumers, last_key, last_active_ms } = machine.clients();
+        let Clients { publishers, rejections, receipts, consumers, turns, allowance, last_key, last_active_ms } =
+            machine.clients();
         let rules = ClassicRules::new(machine.config(), auto_delete);
         let applied = Reference(copies.last_new_id());
         let mut queue =
             Queue { applied, last_active_ms, purges, receipts, ..Queue::new(Config::mirrored(machine.config())) };
         queue.set_mirror(Mirror { custody: Custody::Imported, key_base: last_key, rejections, ..Mirror::new(rules) });
+        queue.puts.allowance = allowance;
 
         // Bands cannot store the redelivered flag, so a marked message joins the requeued ones. Those are served first,
         // so all earlier messages of its priority join them too, to keep the order.
@@ -51,6 +53,7 @@ impl Queue {
             queue.sessions.enqueuer_or_insert(session, &mut Effects::new()).next_seq = next_seq;
         }
         consumers.into_iter().try_for_each(|consumer| queue.adopt(consumer, copies))?;
+        queue.consumers.schedule_all(&turns);
 
         if let Some((rules, keys)) = machine.keys() {
             let keys = keys.renumbered(|id| copies.new_id(id));
@@ -81,6 +84,16 @@ impl Queue {
         Ok(())
     }
 
+    /// Takes over the times at which a classic queue's messages arrived, since the log dates only their copies. The
+    /// classic queue's node has run since `started_ms`. A group below version 11 must import the state
+    /// [without these times](Self::without_arrivals).
+    pub fn inherit_arrivals(&mut self, machine: &classic::Machine, started_ms: u64, copies: &Copies) {
+        if let Some(mirror) = &mut self.mirror {
+            mirror.arrivals = machine.arrivals.renumbered(copies, started_ms);
+            mirror.last_copy = Reference(copies.last_new_id());
+        }
+    }
+
     fn adopt_ready(&mut self, entry: Entry, is_returned: bool, rules: ClassicRules) {
         if is_returned {
             return self.messages.push_returned(message_of(entry));
@@ -91,8 +104,10 @@ impl Queue {
     }
 
     fn adopt(&mut self, moved: MovedConsumer, copies: &mut Copies) -> Result<(), NotCopied> {
+        let default_ms = moved.timeout.default_ms.unwrap_or(ENDLESS_TIMEOUT_MS);
+        let timeout_ms = moved.timeout.own_ms.or(self.config.consumer_timeout_ms).unwrap_or(default_ms);
         let held = moved.held.into_iter().map(|(msg_id, entry, since_ms)| {
-            let deadline = When::from(moved.timeout_ms.map(|timeout_ms| since_ms.saturating_add(timeout_ms)));
+            let deadline = When::at(since_ms.saturating_add(timeout_ms));
             let message = Message { deadline, ..message_of(copies.claim(entry)?) };
             self.messages.restore_held(&message);
             Ok((msg_id, message))
@@ -101,7 +116,9 @@ impl Queue {
         let mut consumer = Consumer {
             meta: moved.meta,
             withholding: moved.withholding,
-            timeout_ms: moved.timeout_ms,
+            suspected: moved.cut_off.then_some(self.last_active_ms),
+            timeout_ms: Some(timeout_ms),
+            timeout_source: TimeoutSource::new(OLDEST_SERVED, moved.timeout.own_ms, Some(default_ms)),
             held: CheckedOut::restore(moved.next_msg_id, held.collect::<Result<_, _>>()?),
             ..new_consumer(moved.key, &moved.id, Kind::Subscription, Mode::SimplePrefetch(0))
         };
@@ -124,8 +141,11 @@ impl Queue {
         }
 
         self.sessions.consumer_added(moved.id.session, &mut Effects::new());
+        // The leader reports a node's return only for the sessions that the queue believes to be cut off.
+        if let Some(session) = self.sessions.get_mut(moved.id.session) {
+            session.suspected |= moved.cut_off;
+        }
         self.consumers.insert(consumer);
-        self.consumers.reschedule(moved.key);
         Ok(())
     }
 
@@ -186,11 +206,16 @@ impl Queue {
             rejections: self.mirror.as_ref().map(|mirror| mirror.rejections.clone()).unwrap_or_default(),
             receipts: self.receipts.clone(),
             consumers: self.consumers.iter().map(|consumer| self.moved(consumer, now_ms)).collect(),
+            turns: self.consumers.service().iter().map(|(_, key)| key).collect(),
+            allowance: self.puts.allowance,
             last_key: self.key_at(self.applied).0,
             last_active_ms: self.last_active_ms,
         };
         let mut machine = classic::Machine::take_over((config, next_position), self.ready_entries(), clients, copies)?;
         machine.drops = self.drops;
+        if let Some(mirror) = &self.mirror {
+            machine.arrivals = mirror.arrivals.renumbered(copies, now_ms);
+        }
 
         // A classic machine sends its letters where its configuration says, so without an exchange it can take none.
         for letter in self.outbox.letters() {
@@ -235,7 +260,13 @@ impl Queue {
                 (Mode::SimplePrefetch(prefetch), None) => Flow::Prefetch(prefetch),
             },
             withholding: consumer.withholding,
-            timeout_ms: consumer.timeout_ms,
+            cut_off: consumer.suspected.is_some() && consumer.held.is_empty(),
+            timeout: match consumer.timeout_source {
+                TimeoutSource::Fixed => ConsumerTimeout { own_ms: consumer.timeout_ms, default_ms: None },
+                TimeoutSource::Queue { default_ms } => {
+                    ConsumerTimeout { own_ms: None, default_ms: default_ms.filter(|ms| *ms != ENDLESS_TIMEOUT_MS) }
+                }
+            },
             next_msg_id: consumer.held.next_id(),
             held: consumer
                 .held

@@ -12,8 +12,9 @@ use super::effects::{DeadReason, Effects};
 use super::handling::Handling;
 use super::messages::{Message, Pending, When};
 use super::state::{Meta, Queue};
-use super::version::{MV4, MV5, MV6, MV8, MV10};
+use super::version::{MV4, MV5, MV6, MV8, MV10, MV11};
 use super::{Reply, codec};
+use crate::arrivals::Arrivals;
 use crate::classic::{self, Rejections};
 use crate::consumer::ConsumerKey;
 use crate::enqueuer::Origin;
@@ -106,6 +107,10 @@ pub(super) struct Mirror {
     pub promotion: Option<Promotion>,
     /// The command that made it a quorum queue, if that was at version 5 or later.
     pub converted_at: Option<Reference>,
+    /// From version 11: when the messages arrived, which a conversion in either direction carries over.
+    pub arrivals: Arrivals,
+    /// From version 11: the last message that a conversion has copied into the log.
+    pub last_copy: Reference,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -159,6 +164,12 @@ impl Queue {
     #[inline]
     pub fn classic_rules(&self) -> Option<ClassicRules> {
         self.mirror.as_ref()?.rules
+    }
+
+    /// Whether the queue is mirrored, and follows a classic queue in the details that version 11 has aligned.
+    #[inline]
+    pub(super) fn has_exact_classic_rules(&self, meta: &Meta) -> bool {
+        meta.version >= MV11 && self.classic_rules().is_some()
     }
 
     /// `None` if the queue never had classic rules.
@@ -269,7 +280,16 @@ impl Queue {
         let Config { overflow, max_length, max_length_bytes, .. } = self.config;
 
         if overflow == Overflow::DropHead || !retention::exceeds(length(), max_length, max_length_bytes) {
-            let expiry = self.expiry(meta, enqueue.ttl_ms);
+            let is_exact = self.has_exact_classic_rules(meta);
+            let expiry = match retention::time_to_live(enqueue.ttl_ms, self.config.message_ttl_ms) {
+                Some(ttl_ms) if is_exact => When::at(retention::classic_expiry(meta.ts_ms, ttl_ms)),
+                _ => self.expiry(meta, enqueue.ttl_ms),
+            };
+            if is_exact && let Some(mirror) = &mut self.mirror {
+                let was_empty = self.messages.waiting() + self.messages.totals().held == 0;
+                mirror.arrivals.note(meta.reference.0, meta.ts_ms, was_empty);
+            }
+
             let priority = rules.band(enqueue.priority);
             match handling.filter(|handling| handling.key.is_some() && meta.version >= MV5) {
                 // Apply only the deduplication key, because a classic queue has neither delays nor groups.
@@ -279,6 +299,11 @@ impl Queue {
                     self.messages.enqueue_gated(meta, pending, &Handling { group: None, ..*handling }, None);
                 }
                 None => self.messages.enqueue(priority, meta.version, meta.reference, size, carried, expiry),
+            }
+
+            // A message with a time to live of 0 goes to a consumer that can take it now, or expires with this command.
+            if expiry.is_past(meta.ts_ms) && self.messages.ready() == 1 {
+                self.checkout(meta, &mut 1, fx);
             }
             return Reply::Ok;
         }
@@ -452,6 +477,8 @@ impl Mirror {
             rejections: (0..r.count(18)?)
                 .map(|_| Ok((r.session()?, Rejections::decode(r)?)))
                 .collect::<Result<_, _>>()?,
+            // A snapshot has the arrivals in a prefix of their own.
+            ..Mirror::default()
         })
     }
 }

@@ -16,7 +16,7 @@
 //! | [`MV8`] | After a change of leader, a mirrored queue does not mark its backlog as redelivered for a consumer with the [`EXACT_MARKS_ARGUMENT`]. A [`Commit`] settles deliveries and accepts their results in one entry. The [results](Queue::results) wait in a second outbox, which prevents expiry, and stops deliveries when it is full. |
 //! | [`MV9`] | A new [`Config::consumer_timeout_ms`] reaches the consumers that have no timeout of their own, and the messages that they hold. Consumers that attached at an earlier version keep their timeout. A message can be [deferred](Operation::Defer) under a token, and a [`Claim`] delivers it before its time. |
 //! | [`MV10`] | A ready message expires wherever it stands. A queue can [keep poison messages](Config::keeps_poison). A message whose consumers keep ending is delivered alone. The outbox takes any number of dead letters, and only its worker drops some. After a change of leader, a mirrored queue marks only the messages that a consumer has held. The annotations of a requeued message stay in the log. A consumer's timeout can be [postponed](Operation::Postpone). A quorum queue honours an [exclusive consumer](Mirroring::AttachExclusive). |
-//! | [`MV11`] | Only [streams](crate::stream) change. |
+//! | [`MV11`] | A consumer gets more suspects at a time with each one that it settles. A mirrored queue notes when its messages arrived, and follows a classic queue exactly in the expiry of messages, in what renews its own expiry, and for the consumers of a lost node. |
 //!
 //! What a released version does is frozen: a fix that changes state is a new version.
 

@@ -8,7 +8,7 @@ use super::effects::{DeadReason, Effects};
 use super::handling::Key;
 use super::messages::{Message, Messages, ReturnRule};
 use super::state::{Meta, Queue};
-use super::version::{MV2, MV10};
+use super::version::{MV2, MV10, MV11};
 use crate::consumer::{ConsumerKey, ConsumerRef};
 use crate::consumers::Schedulable;
 use crate::defect::{Defect, broken};
@@ -108,6 +108,9 @@ impl Queue {
 
         let mut dead = Vec::new();
         for run in ids.runs() {
+            if meta.version >= MV11 {
+                consumer.widen_window(run);
+            }
             consumer.held.take_run(run.start, run.count, |message| dead.extend(each(&mut self.messages, message)));
         }
         if !consumer.timed_out.is_empty() {

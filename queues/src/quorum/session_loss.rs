@@ -34,12 +34,16 @@ impl Queue {
         loss: SessionLoss,
         fx: &mut Effects,
     ) -> Reply {
+        let is_classic = self.has_exact_classic_rules(meta);
         match loss {
             SessionLoss::Gone => self.session_gone(meta, session, fx),
-            SessionLoss::NoConnection if meta.version >= MV2 => self.session_cut_off(meta, session, fx),
+            SessionLoss::NoConnection if meta.version >= MV2 && !is_classic => self.session_cut_off(meta, session, fx),
             SessionLoss::NoConnection => self.node_cut_off(meta, session.node, fx),
         }
-        self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
+        // Only the end of a subscription counts as use of a classic queue.
+        if !is_classic {
+            self.renew(meta);
+        }
         Reply::Ok
     }
 
@@ -56,7 +60,9 @@ impl Queue {
         if let Some(mirror) = &mut self.mirror {
             mirror.rejections.remove(&session);
         }
-        self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
+        if !self.has_exact_classic_rules(meta) {
+            self.renew(meta);
+        }
     }
 
     /// From version 2: the session's consumers keep what they hold until it is back, or a time has passed.
@@ -69,7 +75,8 @@ impl Queue {
         }
     }
 
-    /// Version 1: one lost session stands for its whole node, and what is held there comes back at once.
+    /// At version 1, and in a mirrored queue from version 11: one lost session stands for its whole node, and what is
+    /// held there comes back at once.
     fn node_cut_off(&mut self, meta: &Meta, node: NodeId, fx: &mut Effects) {
         self.sessions.of_node(node).for_each(|(_, state)| state.suspected = true);
         let rule = self.return_rule(meta, true);

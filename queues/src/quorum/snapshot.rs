@@ -35,11 +35,15 @@
 //! Format 21 is that of a queue that has opted in to atomic commits: the outbox of its results, and the number of each
 //! session's last commit. It stands after the prefixes of formats 20 and 22, and before that of format 6.
 //!
+//! Format 23 is that of a queue that is or was mirrored at machine version 11: the last message that a conversion copied,
+//! and the times of arrival. It stands before all other prefixes, so that an import can leave it out.
+//!
 //! Format 5 is that of a queue that is or was mirrored: its rules, custody, base of consumer keys, exclusive consumer,
 //! whether it has had a consumer, and rejected publishes, followed by a whole state of another format. A message
 //! outside the bands has its priority above the 32 bits of its size.
 //!
 //! From machine version 10, such a message has its crashes above its priority, and a consumer can have an isolation.
+//! From version 11, an isolation can have a window.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -63,6 +67,7 @@ use super::poison::Isolation;
 use super::put::Puts;
 use super::state::Queue;
 use super::version::MV1;
+use crate::arrivals::Arrivals;
 use crate::checked_out::CheckedOut;
 use crate::consumer::ConsumerKey;
 use crate::consumers::{ConsumerCommon, Consumers};
@@ -82,6 +87,7 @@ const FORMAT_DROPS: u8 = 8;
 const FORMAT_MOVES: u8 = 9;
 const FORMAT_OPTIONS: u8 = 20;
 const FORMAT_DEFERRALS: u8 = 22;
+const FORMAT_ARRIVALS: u8 = 23;
 
 /// Message ids stay below this, so that counting on from a decoded one cannot overflow.
 const MAX_MSG_ID: u64 = 1 << 62;
@@ -100,6 +106,11 @@ impl Queue {
 
     /// Appends the state to `out`, but leaves the bands' FIFOs to `at_bands`.
     pub(super) fn encode_around_bands(&self, mut out: Vec<u8>, at_bands: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+        if let Some(mirror) = self.mirror.as_ref().filter(|mirror| !mirror.arrivals.is_empty()) {
+            out.put_u8(FORMAT_ARRIVALS);
+            put_varint(&mut out, mirror.last_copy.0);
+            mirror.arrivals.encode(&mut out);
+        }
         if let Some(last) = self.moves.last {
             out.put_u8(FORMAT_MOVES);
             put_varint(&mut out, last.0);
@@ -194,13 +205,21 @@ impl Queue {
         Queue::decode_shifted(state, 0)
     }
 
+    /// An encoded state without its times of arrival, which a member that lacks version 11 cannot read.
+    pub fn without_arrivals(state: Bytes) -> Bytes {
+        let mut r = Reader::new(&state);
+        let length = arrivals_prefix(&mut r, &state).map_or(0, |_| r.position());
+        state.slice(length..)
+    }
+
     /// Like [`Self::decode_state`], with `shift_ms` added to all times, except those of sessions and leases.
     pub(super) fn decode_shifted(state: &[u8], shift_ms: i64) -> Result<Queue, DecodeError> {
         let bytes = Bytes::copy_from_slice(state);
         let mut r = Reader::shifted(&bytes, shift_ms);
 
         // The optional prefixes, outermost first.
-        let last_move = match state.first() {
+        let (last_copy, arrivals) = arrivals_prefix(&mut r, state)?;
+        let last_move = match state.get(r.position()) {
             Some(&FORMAT_MOVES) => Some(Reference(r.u8().and_then(|_| r.varint())?)),
             _ => None,
         };
@@ -223,7 +242,7 @@ impl Queue {
         let commits = CommitsPrefix::decode(&mut r, state)?;
         let SnapshotPrefix { outbox, receipts, closed } = SnapshotPrefix::decode(&mut r, state)?;
         let (mirror, format) = match r.u8()? {
-            FORMAT_MIRRORED => (Some(Box::new(Mirror::decode(&mut r)?)), r.u8()?),
+            FORMAT_MIRRORED => (Some(Box::new(Mirror { last_copy, arrivals, ..Mirror::decode(&mut r)? })), r.u8()?),
             format => (None, format),
         };
         if !matches!(format, FORMAT | FORMAT_MV3 | FORMAT_MV4) {
@@ -360,6 +379,15 @@ impl Queue {
             .iter()
             .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3))
     }
+}
+
+/// Reads the prefix of format 23, if the state begins with one.
+fn arrivals_prefix(r: &mut Reader<'_>, state: &[u8]) -> Result<(Reference, Arrivals), DecodeError> {
+    if state.first() != Some(&FORMAT_ARRIVALS) {
+        return Ok(Default::default());
+    }
+    r.u8()?;
+    Ok((Reference(r.varint()?), Arrivals::decode(r)?))
 }
 
 fn put_known_session(out: &mut Vec<u8>, session: &warren_proto::ids::SessionRef, state: &Session) {
@@ -573,6 +601,8 @@ const FOLLOWS_TIMEOUT: u8 = 16;
 const WITH_ISOLATION: u8 = 32;
 /// From version 10.
 const EXCLUSIVE: u8 = 64;
+/// From version 11: the isolation has more than one suspect, or a window above 1.
+const WITH_WINDOW: u8 = 128;
 
 fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     put_varint(out, consumer.common.key.0);
@@ -593,14 +623,20 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     let flags = if consumer.waiting { WAITING } else { 0 } | if consumer.drain { DRAIN } else { 0 };
     let flags = flags | if consumer.timeout_source == TimeoutSource::Fixed { 0 } else { FOLLOWS_TIMEOUT };
     let flags = flags | consumer.isolation.as_ref().map_or(0, |_| WITH_ISOLATION);
+    let widened = consumer.isolation.as_deref().filter(|at| at.window > 1 || at.first_id != at.last_id);
+    let flags = flags | widened.map_or(0, |_| WITH_WINDOW);
     let flags = flags | if consumer.is_exclusive { EXCLUSIVE } else { 0 };
     let withholding = Some(consumer.withholding).filter(|withholding| *withholding != Withholding::default());
     out.put_u8(flags | consumer.unsent.map_or(0, |_| WITH_UNSENT) | withholding.map_or(0, |_| WITH_WITHHOLDING));
     consumer.unsent.into_iter().for_each(|unsent| put_varint(out, unsent.into()));
     withholding.iter().for_each(|withholding| withholding.encode(out));
-    if let Some(&Isolation { msg_id, until }) = consumer.isolation.as_deref() {
-        put_varint(out, msg_id);
+    if let Some(&Isolation { last_id, until, .. }) = consumer.isolation.as_deref() {
+        put_varint(out, last_id);
         put_option(out, until.get());
+    }
+    if let Some(&Isolation { first_id, window, .. }) = widened {
+        put_varint(out, first_id);
+        put_varint(out, window.into());
     }
     put_option(out, consumer.suspected);
     put_option(out, consumer.timeout_ms);
@@ -628,6 +664,16 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &Consumer) {
     }
 }
 
+fn isolation(r: &mut Reader<'_>, flags: u8) -> Result<Box<Isolation>, DecodeError> {
+    let last_id = r.varint()?;
+    let until = When::from(option(r)?);
+    let (first_id, window) = if flags & WITH_WINDOW == 0 { (last_id, 1) } else { (r.varint()?, r.u32("window")?) };
+    if first_id > last_id || window == 0 {
+        return Err(DecodeError::Value("isolation"));
+    }
+    Ok(Box::new(Isolation { first_id, last_id, window, until }))
+}
+
 fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> {
     let key = ConsumerKey(r.varint()?);
     let id = codec::consumer_id(r, bytes)?.detached();
@@ -643,15 +689,12 @@ fn consumer(r: &mut Reader<'_>, bytes: &Bytes) -> Result<Consumer, DecodeError> 
         _ => return Err(DecodeError::Value("consumer status")),
     };
     let flags = r.u8()?;
-    if flags & !(WAITING | DRAIN | WITH_UNSENT | WITH_WITHHOLDING | FOLLOWS_TIMEOUT | WITH_ISOLATION | EXCLUSIVE) != 0 {
+    if flags & (WITH_ISOLATION | WITH_WINDOW) == WITH_WINDOW {
         return Err(DecodeError::Value("consumer flags"));
     }
     let unsent = (flags & WITH_UNSENT != 0).then(|| r.u32("unsent messages")).transpose()?;
     let withholding = (flags & WITH_WITHHOLDING != 0).then(|| Withholding::decode(r)).transpose()?.unwrap_or_default();
-    let isolation = match flags & WITH_ISOLATION {
-        0 => None,
-        _ => Some(Box::new(Isolation { msg_id: r.varint()?, until: When::from(option(r)?) })),
-    };
+    let isolation = (flags & WITH_ISOLATION != 0).then(|| isolation(r, flags)).transpose()?;
     let suspected = option(r)?;
     let timeout_ms = option(r)?;
     let timeout_source = match flags & FOLLOWS_TIMEOUT {

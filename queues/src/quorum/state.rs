@@ -247,7 +247,7 @@ impl Queue {
             }
             Command::Renew => {
                 self.messages.reclaimed(OTHER_BYTES);
-                self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
+                self.renew(meta);
                 Reply::Ok
             }
             Command::Expire => {
@@ -574,7 +574,7 @@ impl Queue {
 
         if meta.version >= MV2 && config.expires_ms != self.config.expires_ms {
             // A new expiry counts from now, so that a queue that has long been idle is not deleted at once.
-            self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
+            self.renew(meta);
         }
         if (config.max_length, config.max_length_bytes) != (self.config.max_length, self.config.max_length_bytes) {
             self.puts.allowance = Default::default();

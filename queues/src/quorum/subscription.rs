@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Reply;
 use super::command::{Attach, Mode};
-use super::consumer::{Consumer, Kind, Lifecycle, TimeoutSource, delivered};
+use super::consumer::{Consumer, ENDLESS_TIMEOUT_MS, Kind, Lifecycle, TimeoutSource, delivered};
 use super::effects::{Effect, Effects, TimerKey};
 use super::messages::When;
 use super::state::{Meta, Queue};
@@ -17,7 +17,8 @@ use crate::withholding::Withholding;
 
 impl Queue {
     pub(super) fn attach(&mut self, meta: &Meta, attach: &Attach, fx: &mut Effects) -> Reply {
-        let timeout_ms = attach.timeout_ms.or(self.config.consumer_timeout_ms).or(attach.default_timeout_ms);
+        let default_timeout_ms = self.default_timeout(meta, attach.default_timeout_ms);
+        let timeout_ms = attach.timeout_ms.or(self.config.consumer_timeout_ms).or(default_timeout_ms);
         let known = self.consumers.by_id(&attach.consumer).map(|consumer| consumer.common.key);
         let key = match known {
             Some(key) => {
@@ -39,7 +40,7 @@ impl Queue {
 
         if let Some(consumer) = self.consumers.get_mut(key) {
             consumer.timeout_ms = timeout_ms;
-            consumer.timeout_source = TimeoutSource::new(meta.version, attach.timeout_ms, attach.default_timeout_ms);
+            consumer.timeout_source = TimeoutSource::new(meta.version, attach.timeout_ms, default_timeout_ms);
         }
         self.consumers.reschedule(key);
         self.activate(fx);
@@ -55,6 +56,11 @@ impl Queue {
             },
             None => Reply::NotFound,
         }
+    }
+
+    /// The timeout of a consumer for which neither it nor its queue has one. `of_node_ms` is its node's setting.
+    fn default_timeout(&self, meta: &Meta, of_node_ms: Option<u64>) -> Option<u64> {
+        of_node_ms.or(self.has_exact_classic_rules(meta).then_some(ENDLESS_TIMEOUT_MS))
     }
 
     fn attach_again(&mut self, key: ConsumerKey, attach: &Attach, fx: &mut Effects) {
@@ -97,7 +103,7 @@ impl Queue {
         budget: &mut usize,
         fx: &mut Effects,
     ) -> Reply {
-        self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
+        self.renew(meta);
         if self.config.single_active && self.classic_rules().is_none() {
             return Reply::SingleActive;
         }
@@ -128,6 +134,7 @@ impl Queue {
             self.messages.release(&message);
             delivered(0, &message)
         } else {
+            let default_timeout_ms = self.default_timeout(meta, default_timeout_ms);
             let mut consumer = new_consumer(key, id, Kind::Dequeue, Mode::SimplePrefetch(1));
             consumer.timeout_ms = self.config.consumer_timeout_ms.or(default_timeout_ms);
             consumer.timeout_source = TimeoutSource::new(meta.version, None, default_timeout_ms);
@@ -147,6 +154,7 @@ impl Queue {
             return Reply::NotFound;
         };
 
+        let was_attached = consumer.attached();
         consumer.lifecycle = Lifecycle::Cancelled;
         consumer.waiting = false;
         consumer.granted = 0;
@@ -155,6 +163,10 @@ impl Queue {
 
         let key = consumer.common.key;
         let num_checked_out = consumer.held.len();
+        // A mirrored queue is unused from now on, even if the consumer still holds messages.
+        if was_attached && self.has_exact_classic_rules(meta) {
+            self.renew(meta);
+        }
         self.messages.release_claims(key);
         self.consumers.reschedule(key);
         self.remove_if_finished(meta, key, fx);
@@ -190,7 +202,9 @@ impl Queue {
             fx.push(Effect::Timer { key: TimerKey::ConsumerDisconnected(key), at_ms: None });
         }
         self.sessions.consumer_removed(consumer.common.id.session, fx);
-        self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
+        if consumer.attached() || !self.has_exact_classic_rules(meta) {
+            self.renew(meta);
+        }
     }
 }
 

@@ -219,6 +219,11 @@ impl Queue {
         Reply::Retried { count: moved }
     }
 
+    /// Makes the queue's own expiry count from this command.
+    pub(super) fn renew(&mut self, meta: &Meta) {
+        self.last_active_ms = self.last_active_ms.max(meta.ts_ms);
+    }
+
     /// When the queue expires for lack of use, in ms. Any reachable consumer prevents that, including a cancelled one
     /// or a dequeue that still holds a message. In a mirrored queue, any attached consumer does. So do waiting results.
     pub fn expires_at(&self) -> Option<u64> {

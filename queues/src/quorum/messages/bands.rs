@@ -142,6 +142,11 @@ impl Bands {
         self.bands.iter().flat_map(|band| band.admitted.iter().map(|(at, message)| (band.priority, *at, message)))
     }
 
+    /// The admitted messages that are the first of their bands.
+    pub fn admitted_heads(&self) -> impl Iterator<Item = &Message> {
+        self.bands.iter().filter_map(Band::admitted_head).map(|(_, message)| message)
+    }
+
     /// The lengths of the bands that are not empty, by descending priority.
     pub fn lengths(&self) -> impl Iterator<Item = (u8, u64)> + '_ {
         self.bands.iter().filter(|band| band.len() > 0).map(|band| (band.priority, band.len() as u64))

@@ -250,6 +250,12 @@ impl Messages {
         self.reclaimed(u64::from(size) + ENQUEUE_OVERHEAD);
     }
 
+    /// The messages that may be handed out next, as far as they may have been delivered before.
+    pub fn requeued_heads(&self) -> impl Iterator<Item = &Message> {
+        let returned = self.returns.front();
+        returned.into_iter().chain(self.bands.admitted_heads().filter(move |_| returned.is_none()))
+    }
+
     /// Hands out the next message: the caller holds it from here on.
     pub fn take(&mut self, version: MachineVersion) -> Option<Message> {
         let message = self.take_ready(version)?;

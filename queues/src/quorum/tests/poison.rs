@@ -1,5 +1,9 @@
 //! Messages that keep failing, and their neighbours.
 
+use std::collections::BTreeSet;
+
+use proptest::collection::{btree_set, vec};
+use proptest::prelude::*;
 use warren_proto::table::FieldTable;
 
 use super::*;
@@ -45,14 +49,95 @@ fn work(m: &mut Member, culprit: u64) -> usize {
 
 #[test]
 fn only_the_culprit_reaches_the_delivery_limit() {
-    for (limit, culprit) in [(20, 2), (20, 30), (2, 51), (1, 30)] {
-        let config = Config { delivery_limit: Some(limit), dead_letter: dead_letter(false), ..Config::default() };
-        let mut m = Member::with(MV10, config);
-        m.publish(50);
-        let done: usize = (0..25).map(|_| work(&mut m, culprit)).sum();
+    for version in [MV10, MV11] {
+        for (limit, culprit) in [(20, 2), (20, 30), (3, 30), (2, 51), (1, 30)] {
+            let config = Config { delivery_limit: Some(limit), dead_letter: dead_letter(false), ..Config::default() };
+            let mut m = Member::with(version, config);
+            m.publish(50);
+            let done: usize = (0..25).map(|_| work(&mut m, culprit)).sum();
 
-        let dead = Vec::from_iter(m.queue.dead_references().map(Reference::index));
-        assert_eq!((done, dead), (49, vec![culprit]), "limit {limit}");
+            let dead = Vec::from_iter(m.queue.dead_references().map(Reference::index));
+            assert_eq!((done, dead), (49, vec![culprit]), "limit {limit} at {version:?}");
+        }
+    }
+}
+
+/// A queue whose first 50 messages have been in two workers that ended.
+fn with_suspects(version: MachineVersion, config: Config, messages: usize) -> Member {
+    let mut m = Member::with(version, config);
+    m.publish(messages);
+    for _ in 0..2 {
+        start_worker(&mut m);
+        crash(&mut m);
+    }
+    m
+}
+
+#[test]
+fn a_window_for_suspects_doubles_in_each_round_from_version_11() {
+    for (version, expected) in [(MV10, [1; 8]), (MV11, [1, 2, 4, 8, 16, 32, 50, 50])] {
+        let mut m = with_suspects(version, keeping(), 200);
+        let key = m.attach(&consumer(1, "worker"), 50);
+        let rounds = [(); 8].map(|()| {
+            let jobs = m.delivered();
+            m.queue = Queue::decode_state(&m.queue.encode_state()).unwrap();
+            m.settle(key, jobs.iter().map(|(_, job)| job.msg_id));
+            jobs.len()
+        });
+        assert_eq!(rounds, expected);
+    }
+}
+
+#[test]
+fn a_full_window_opens_when_its_time_runs_out() {
+    let mut m = with_suspects(MV11, keeping(), 50);
+    let key = m.attach(&consumer(1, "worker"), 50);
+    m.ts_ms += 1_500;
+    m.settle(key, [0]);
+    assert_eq!(m.delivered().len(), 2);
+
+    pass(&mut m, 1_999, TimerKey::ConsumerDeadlines);
+    assert_eq!(m.delivered().len(), 0);
+    pass(&mut m, 1, TimerKey::ConsumerDeadlines);
+    assert_eq!(m.delivered().len(), 47);
+}
+
+proptest! {
+    /// Three workers finish their jobs in any order, and a culprit crashes its worker whenever its turn comes.
+    #[test]
+    fn no_healthy_suspect_reaches_the_limit_among_several_workers_and_culprits(
+        limit in 2..6u32,
+        culprits in btree_set(2..42u64, 1..6),
+        choices in vec(any::<prop::sample::Index>(), 64),
+    ) {
+        let config = Config { delivery_limit: Some(limit), dead_letter: dead_letter(false), ..Config::default() };
+        let mut m = with_suspects(MV11, config, 40);
+        let mut jobs = Vec::new();
+        let start = |m: &mut Member, jobs: &mut Vec<_>, node: u64| {
+            m.attach(&consumer(node, "worker"), 50);
+            jobs.extend(m.delivered());
+        };
+        (1..=3).for_each(|node| start(&mut m, &mut jobs, node));
+
+        for choice in choices.iter().cycle() {
+            if jobs.is_empty() {
+                break;
+            }
+            let (key, job): (ConsumerKey, Delivered) = jobs.remove(choice.index(jobs.len()));
+            if culprits.contains(&job.reference.index()) {
+                let session = m.queue.consumers().find(|worker| worker.key == key).unwrap().id.session;
+                m.apply(down(session, SessionLoss::Gone));
+                jobs.retain(|(holder, _)| *holder != key);
+                jobs.extend(m.delivered());
+                start(&mut m, &mut jobs, session.node.0);
+            } else {
+                m.settle(key, [job.msg_id]);
+                jobs.extend(m.delivered());
+            }
+        }
+
+        prop_assert_eq!(BTreeSet::from_iter(m.queue.dead_references().map(Reference::index)), culprits);
+        prop_assert_eq!(m.queue.overview().messages, 0);
     }
 }
 

@@ -1,7 +1,10 @@
 //! The classic host's side of a [handover](warren_queues::handover).
 
+use std::collections::BTreeSet;
+
 use warren_classic_store::{Store, StoreError};
-use warren_proto::ids::GroupId;
+use warren_cluster::clock::now_ms;
+use warren_proto::ids::{GroupId, NodeId};
 use warren_queues::classic::{Machine, Overview};
 use warren_queues::handover::{Backlog, Copies, NotCopied};
 use warren_queues::{RecentPurges, quorum};
@@ -82,10 +85,12 @@ impl ClassicHost {
         let mirrored =
             quorum::Queue::from_classic(&state.machine, queue.record.auto_delete, state.purges.clone(), copies);
         let drops = state.machine.drops();
+        let started_ms = now_ms().saturating_sub(self.started.elapsed().as_millis() as u64);
         Some(mirrored.and_then(|mut mirrored| {
             if let Some(outbound) = &state.outbound {
                 mirrored.inherit_letters(&outbound.outbox, &state.machine, copies)?;
             }
+            mirrored.inherit_arrivals(&state.machine, started_ms, copies);
             Ok(mirrored.with_drops(drops))
         }))
     }
@@ -111,8 +116,10 @@ impl ClassicHost {
             }
 
             state.sessions = state.machine.sessions().collect();
-            // Check each session again. During the handover, the end of a session or of its node may have been refused,
-            // or reported only to the Raft group.
+            // Check each session again. During the handover, the end of a session, or the loss or return of its node, may
+            // have been refused, or reported only to the Raft group.
+            let nodes: BTreeSet<NodeId> = state.sessions.iter().map(|session| session.node).collect();
+            nodes.into_iter().for_each(|node| state.machine.node_up(node));
             for session in &state.sessions {
                 if self.cx.queue_transport.is_gone(session.node) {
                     state.machine.node_down(now_ms, session.node, &mut state.events);

@@ -12,7 +12,7 @@ use warren_proto::batch::BatchBuilder;
 use warren_proto::ids::{GroupId, Reference, SessionRef};
 use warren_proto::table::{FieldTable, FieldValue};
 use warren_queues::handover::{Copies, NotCopied};
-use warren_queues::quorum::{Command, Config, Custody, Encoder, Enqueue, Mirroring, Operation};
+use warren_queues::quorum::{Command, Config, Custody, Encoder, Enqueue, MV11, Mirroring, Operation, Queue};
 use warren_queues::{ConsumerKey, RecentPurges, StoredMessage, classic};
 use warren_raft::defect::Defect;
 use warren_raft::machine::{GroupCx, Refusal, Role, StateMachine as _};
@@ -147,6 +147,7 @@ impl QuorumMachine {
             }
             HandoverStep::Import(state) => {
                 self.leader.as_mut()?.settings().sync_features(&self.replica, out, cx);
+                let state = if out.effective() >= MV11 { state } else { Queue::without_arrivals(state) };
                 append_mirroring(Mirroring::Import(state), out)
             }
             HandoverStep::Freeze => {

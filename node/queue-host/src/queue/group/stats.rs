@@ -119,6 +119,7 @@ impl Replica {
 
     fn stats(&self) -> QueueStats {
         let overview = self.queue.overview();
+        let longest_waiting = self.queue.longest_waiting();
         QueueStats {
             ready: overview.ready,
             unacknowledged: overview.unacked,
@@ -126,8 +127,8 @@ impl Replica {
             unacknowledged_bytes: overview.bytes_unacked,
             publishers: overview.publishers,
             publisher_sessions: self.queue.publishers().take(QueueStats::LISTED_PUBLISHERS).collect(),
-            oldest: None,
-            longest_waiting: self.queue.longest_waiting(),
+            oldest: longest_waiting.first().map(|oldest| self.queue.arrival_of(*oldest)),
+            longest_waiting,
             dead: overview.dead.max(self.queue.outbox().len()),
             dead_bytes: overview.bytes_dead.max(self.queue.outbox().bytes()),
             results: self.queue.results().len(),

@@ -13,7 +13,7 @@ use warren_queues::Arrival;
 pub struct Age {
     /// Whole seconds, rounded down.
     pub seconds: u64,
-    /// The message may be older: a classic queue stores no times, so this counts from the node's start.
+    /// The message may be older: the classic store has no times, so this counts from a start of the queue's node.
     pub is_lower_bound: bool,
 }
 
@@ -32,6 +32,7 @@ pub async fn oldest_messages(broker: &Broker, led: &[&(GroupId, QueueStats)]) ->
     for (group, stats) in led {
         match stats.oldest {
             Some(Arrival::At(at_ms)) => _ = ages.insert(*group, since(at_ms)),
+            Some(Arrival::Before(at_ms)) => _ = ages.insert(*group, Age { is_lower_bound: true, ..since(at_ms) }),
             Some(Arrival::Restored) => _ = ages.insert(*group, uptime),
             Some(Arrival::InStream(offset)) => in_stream.push((*group, offset)),
             None if stats.longest_waiting.is_empty() => {}
