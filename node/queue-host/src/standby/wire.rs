@@ -1,9 +1,11 @@
 //! What the two clusters say to each other, and what a copy's log holds. All of it is Protocol Buffers, since the
 //! clusters are upgraded separately.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes};
 use prost::{Message, Oneof};
-use warren_proto::batch::{Batch, BatchBuilder};
+use warren_proto::batch::{Batch, BatchBuilder, SharedBody, shared_bodies};
 use warren_proto::ids::MachineVersion;
 use warren_proto::peer::StreamSegment;
 
@@ -181,7 +183,8 @@ impl Record {
         if !self.step.batch.is_empty() {
             let batch = Batch::parse(std::mem::take(&mut self.step.batch)).ok()?;
             ts_ms = batch.ts_ms().saturating_add_signed(self.round.shift_ms.saturating_neg()).min(now_ms);
-            push_all(&mut builder, batch.iter(), batch.as_bytes().len() + 1 + self.encoded_len());
+            let capacity = batch.as_bytes().len() + 1 + self.encoded_len();
+            push_all(&mut builder, batch.iter(), &shared_bodies(batch.as_bytes()), capacity);
         }
 
         let pushed = builder.push(MachineVersion(0), |out| {
@@ -198,21 +201,33 @@ impl Record {
     }
 }
 
-/// The commands in front of an entry's record, under the time stamp `ts_ms`.
+/// The commands in front of an entry's record, under the time stamp `ts_ms`. The result is only applied and never
+/// stored, so it lists no shared bodies.
 pub(super) fn without_record(entry: &Batch, ts_ms: u64) -> Option<Batch> {
     let mut builder = BatchBuilder::new(MachineVersion(0));
-    push_all(&mut builder, entry.iter().take(entry.len().checked_sub(1)?), entry.as_bytes().len());
+    push_all(&mut builder, entry.iter().take(entry.len().checked_sub(1)?), &[], entry.as_bytes().len());
     Batch::parse(builder.finish(ts_ms)).ok()
 }
 
-/// Reserves `capacity` first, since a buffer that grows would copy the bodies again.
-fn push_all(builder: &mut BatchBuilder, commands: impl Iterator<Item = Bytes>, mut capacity: usize) {
-    for command in commands {
+/// Keeps the bodies in `shared` shared, so that the standby stores them once too. Their checksums are computed anew,
+/// since the table comes from another cluster. Reserves `capacity` first, since a buffer that grows would copy the
+/// bodies again.
+fn push_all(
+    builder: &mut BatchBuilder,
+    commands: impl Iterator<Item = Bytes>,
+    shared: &[(SharedBody, Range<usize>)],
+    mut capacity: usize,
+) {
+    let mut shared = shared.iter().peekable();
+    for (position, command) in commands.enumerate() {
         // The result is ignored, because a builder always accepts commands of version 0.
         let _ = builder.push(MachineVersion(0), |out| {
             out.reserve(std::mem::take(&mut capacity));
             out.put_slice(&command);
         });
+        if let Some((row, body)) = shared.next_if(|(row, _)| usize::from(row.position) == position) {
+            builder.share_body(row.key.id, body.len());
+        }
     }
 }
 
