@@ -38,10 +38,44 @@ pub(super) async fn replica(repairs: &Repairs, cx: &Context, group: GroupId) {
     // Ask the leader last, to spare it the extra reads.
     peers.sort_by_key(|peer| Some(peer.node) == status.leader);
     if peers.is_empty() {
-        let cause = repairs.suspects.remove(group).map(|case| case.cause);
-        return repairs.rebuild(group, &cause.unwrap_or_default());
+        return lone_replica(repairs, cx, group).await;
     }
     Attempt { repairs, cx, status, peers }.run().await;
+}
+
+/// Nobody has the entries of a replica without peers. But a damaged body may be shared with a queue that has peers, and
+/// that queue's repair heals it. The replica is rebuilt only if no such queue is left.
+async fn lone_replica(repairs: &Repairs, cx: &Context, group: GroupId) {
+    let suspects = &repairs.suspects;
+    // Look for those queues before verifying. In the other order, a body that is healed in between would look like
+    // damage that nobody shares.
+    let mut sharers = repairs.in_store(move |store| Ok(store.sharers_of_damage(group))).await.unwrap_or_default();
+    sharers.retain(|sharer, _| cx.hosts.quorum.status(*sharer).is_some_and(|it| it.membership.members.len() > 1));
+
+    // The store learns of further damaged bodies while it verifies, so new damage earns another round.
+    let mut has_new_damage = false;
+    let mut cause = String::new();
+    let mut from = Some(0);
+    while let Some(first) = from.and_then(|from| suspects.first_from(group, from)) {
+        let Ok(verified) = repairs.in_store(move |store| store.verify(group, first, STEP_BYTES)).await else { break };
+        let (new, _) = suspects.confirm(group, first, &verified);
+        has_new_damage |= new > 0;
+        from = verified.next;
+        if cause.is_empty() {
+            cause = verified.cause;
+        }
+    }
+
+    if suspects.close(group).is_some() {
+        return;
+    }
+    if sharers.is_empty() && !has_new_damage {
+        let first_cause = suspects.remove(group).map(|case| case.cause);
+        return repairs.rebuild(group, &first_cause.unwrap_or(cause));
+    }
+    for (sharer, index) in sharers {
+        repairs.suspect(sharer, vec![index], cause.clone());
+    }
 }
 
 struct Attempt<'a> {

@@ -4,8 +4,11 @@
 //! from `peers`, while the replica keeps running and voting. Streams repair their segment files by themselves.
 //! `scrub` finds damage in data that is otherwise not read.
 //!
-//! A replica is stopped and rebuilt whole only if no other can help: its snapshot is damaged, it is the only one, or
-//! the other nodes may run a release that supplies no entries.
+//! A damaged [shared body](warren_proto::batch::shared_bodies) makes suspects in many replicas. The first copy that
+//! arrives heals it for all, so the other replicas pass their verification, and fetch and report nothing.
+//!
+//! A replica is stopped and rebuilt whole only if no other can help: its snapshot is damaged, it is the only one and
+//! shares the damage with no replicated queue, or the other nodes may run a release that supplies no entries.
 
 mod mend;
 mod peers;
