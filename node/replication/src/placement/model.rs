@@ -102,7 +102,7 @@ impl Placer {
                 _ => State::Serving,
             };
             let load = loads.get(&id).copied().unwrap_or_default();
-            Node { id, state, room: u64::MAX, load, has_slow_disk: slow.contains(&id) }
+            Node { id, state, room: u64::MAX, lacking_bytes: 0, load, has_slow_disk: slow.contains(&id) }
         };
         self.metadata.nodes().iter().map(|known| node(known.id)).collect()
     }

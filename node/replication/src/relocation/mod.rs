@@ -6,6 +6,7 @@
 //! time in their queues' records. The `executor` derives each step from those, so another leader goes on where the last
 //! one stopped.
 
+mod body_sample;
 mod commands;
 mod coordinator;
 mod executor;

@@ -231,7 +231,8 @@ impl Relocations {
         let bytes = survey.bytes(queue.group);
         let scratch = if queue.location().is_group() { 0 } else { bytes };
         let group = self.placer.model_group(queue);
-        Group { bytes, scratch, min_size: group.min_size.min(members.len()), members, ..group }
+        let shared_bytes = survey.shared_bytes(queue.group);
+        Group { bytes, shared_bytes, scratch, min_size: group.min_size.min(members.len()), members, ..group }
     }
 
     /// The nodes as they will be after the moves that are under way.
@@ -250,7 +251,10 @@ impl Relocations {
                 under_way.iter().filter(|change| change.to == Some(node.id.0)).map(|change| change.bytes).sum();
             match survey.0.get(&node.id) {
                 _ if relocation.leaving_nodes().contains(&node.id) => node.state = State::Leaving,
-                Some(report) => node.room = report.room.saturating_sub(arriving),
+                Some(report) => {
+                    node.room = report.room.saturating_sub(arriving);
+                    node.lacking_bytes = survey.lacking_bytes(report, &relocation.leaving_nodes());
+                }
                 None => node.state = State::Down,
             }
         }

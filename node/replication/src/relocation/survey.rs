@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use warren_cluster::feature_flags::Release;
 use warren_cluster::peer_calls::{Codec, Method, PeerCalls};
 use warren_proto::ids::{GroupId, NodeId};
 use warren_raft::log_store::MemberRole;
 use warren_raft::machine::Role;
 
 use super::Relocations;
+use super::body_sample::BodySample;
 
 /// The peer call that is answered with the pages of a [`Report`].
 const REPORT: Method<(), Report> = Method::new("placement/report", Codec::EMPTY, Codec::JSON);
@@ -32,6 +34,12 @@ pub(super) struct Report {
     /// The number of the node's client connections, plus the backlogs of closed channels that it holds. The node's
     /// removal waits for both.
     pub connections: usize,
+    /// The shared bodies in its logs.
+    #[serde(default)]
+    bodies: BodySample,
+    /// What the messages of its classic store take, with each body once.
+    #[serde(default)]
+    classic_bytes: u64,
     /// Its running replicas and classic queues, by group.
     replicas: BTreeMap<u64, Replica>,
 }
@@ -39,6 +47,9 @@ pub(super) struct Report {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Replica {
     pub bytes: u64,
+    /// The part of `bytes` that other queues may have too.
+    #[serde(default)]
+    pub shared_bytes: u64,
     pub leads: bool,
     /// A classic queue has dead letters to pass on, which keep it in its store.
     pub has_dead_letters: bool,
@@ -61,6 +72,25 @@ impl Survey {
 
     pub fn bytes(&self, group: GroupId) -> u64 {
         self.replicas(group).map(|(_, replica)| replica.bytes).max().unwrap_or_default()
+    }
+
+    /// The part of [`bytes`](Self::bytes) that other queues may have too.
+    pub fn shared_bytes(&self, group: GroupId) -> u64 {
+        let largest = self.replicas(group).map(|(_, replica)| replica).max_by_key(|replica| replica.bytes);
+        largest.map_or(0, |replica| replica.shared_bytes)
+    }
+
+    /// The most that the shared bytes of all moves can add to a node. The moves are those from the `leaving` nodes, or
+    /// from any node if there are none.
+    pub fn lacking_bytes(&self, target: &Report, leaving: &[NodeId]) -> u64 {
+        // A leaving node that is down has no report. The other replicas of its queues have the same bodies.
+        let is_known = !leaving.is_empty() && leaving.iter().all(|node| self.0.contains_key(node));
+        let sources = self.0.iter().filter(|(node, _)| !is_known || leaving.contains(node));
+        let samples: Vec<&BodySample> = sources.map(|(_, source)| &source.bodies).collect();
+
+        // Only a decommission moves the queues of a classic store, and only those of its own nodes.
+        let classic = leaving.iter().filter_map(|node| self.0.get(node)).map(|source| source.classic_bytes);
+        classic.fold(target.bodies.lacks(&samples), u64::saturating_add)
     }
 
     /// Whether a node that the queue's record lists counts towards its group's majority.
@@ -117,7 +147,12 @@ impl Relocations {
     async fn local_report(&self) -> Report {
         let logs = self.queues.inspect(&self.queues.groups(), |machine| machine.log_usage()).await;
         let mut replicas: BTreeMap<u64, Replica> = BTreeMap::new();
+        let mut bodies = BodySample::default();
+        // Without the flag, a classic queue's messages take their full size in the log that moves them.
+        let shares_in_moves = self.router.feature_flags().has(Release::V0_11);
         warren_env::blocking::in_place(|| {
+            self.store.for_each_body(&mut |key| bodies.add(key));
+            let referenced = self.store.referenced_bytes();
             for (group, (live, _)) in logs {
                 let Some(status) = self.queues.status(group).filter(|status| status.stopped.is_none()) else {
                     continue;
@@ -130,6 +165,7 @@ impl Relocations {
 
                 let replica = Replica {
                     bytes: segments.map_or(live, |extent| extent.bytes),
+                    shared_bytes: referenced.get(&group).map_or(0, |bytes| live.min(*bytes)),
                     leads: status.role != Role::Follower,
                     has_dead_letters: false,
                     non_voters: non_voters.map(|member| member.node.0).collect(),
@@ -143,6 +179,7 @@ impl Relocations {
                 // Messages without a body need a copy too, so only an empty queue reports no bytes.
                 replica.bytes =
                     (stats.ready_bytes + stats.unacknowledged_bytes + stats.dead_bytes).max(stats.messages());
+                replica.shared_bytes = if shares_in_moves { replica.bytes } else { 0 };
             }
         });
 
@@ -153,6 +190,8 @@ impl Relocations {
             room_to_leave: self.mirroring.room_to_leave(),
             lacks_memory: self.mirroring.lacks_memory(),
             connections: self.router.sessions().connection_count() + self.router.undelivered().len(),
+            bodies,
+            classic_bytes: self.classic.store_stats().live_bytes,
             replicas,
         }
     }

@@ -34,6 +34,8 @@ pub(crate) struct Node {
     pub state: State,
     /// Bytes that it can take without an alarm.
     pub room: u64,
+    /// The shared bodies that moves may bring and that it does not have yet. It stores each of them once.
+    pub lacking_bytes: u64,
     /// Its replicas, with those of groups that the planner is not given.
     pub load: usize,
     /// Its disk is much slower than its peers', so it would give up a leadership at once.
@@ -58,6 +60,8 @@ pub(crate) struct Group {
     pub min_size: usize,
     /// The live bytes of one replica.
     pub bytes: u64,
+    /// The part of `bytes` that other groups may have too.
+    pub shared_bytes: u64,
     /// Further bytes that a node needs while the replica arrives.
     pub scratch: u64,
 }
@@ -128,7 +132,12 @@ impl Group {
     }
 
     fn fits(&self, node: &Node) -> bool {
-        self.bytes + self.scratch < node.room
+        self.cost(node) + self.scratch < node.room
+    }
+
+    /// The bytes that a replica adds to a node's disk, at most.
+    fn cost(&self, node: &Node) -> u64 {
+        self.bytes - self.shared_bytes.saturating_sub(node.lacking_bytes)
     }
 
     fn best_beside(&self, staying: &[NodeId], nodes: &[Node]) -> Option<NodeId> {
@@ -237,7 +246,8 @@ impl Planner {
                 node.load = node.load.saturating_sub(1);
             } else if Some(node.id) == to {
                 node.load += 1;
-                node.room -= group.bytes;
+                node.room -= group.cost(node);
+                node.lacking_bytes = node.lacking_bytes.saturating_sub(group.shared_bytes);
             }
         }
         self.plan.moves.push(Move { group: group.id, from, to });

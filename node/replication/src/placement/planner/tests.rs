@@ -7,7 +7,7 @@ use proptest::sample::{select, subsequence};
 use super::*;
 
 fn serving(id: u64) -> Node {
-    Node { id: NodeId(id), state: State::Serving, room: u64::MAX, load: 0, has_slow_disk: false }
+    Node { id: NodeId(id), state: State::Serving, room: u64::MAX, lacking_bytes: 0, load: 0, has_slow_disk: false }
 }
 
 /// Node `n` is in zone `zones[n]`.
@@ -161,6 +161,17 @@ fn a_replica_in_a_crowded_zone_moves_to_an_empty_one() {
     let cluster =
         Cluster { nodes: (0..5).map(serving).collect(), groups: vec![group(0, &[0, 1, 2], &[0, 0, 1, 1, 2], 0)] };
     assert_eq!(cluster.plan(Goal::Zones).moves, [Move { group: GroupId(0), from: NodeId(1), to: Some(NodeId(4)) }]);
+}
+
+#[test]
+fn a_node_needs_room_for_shared_bodies_once_and_only_if_it_lacks_them() {
+    let shortages = |room, lacking_bytes| {
+        let nodes = vec![Node { state: State::Leaving, ..serving(0) }, Node { room, lacking_bytes, ..serving(1) }];
+        let groups = (0..10).map(|id| Group { shared_bytes: 100, ..group(id, &[0], &[], 101) }).collect();
+        plan(nodes, groups, Goal::Evacuate { allows_fewer: false }, &[]).shortages.len()
+    };
+    assert_eq!([shortages(111, 100), shortages(11, 0)], [0, 0]);
+    assert_eq!([shortages(100, 100), shortages(10, 0)], [10, 1]);
 }
 
 #[test]
