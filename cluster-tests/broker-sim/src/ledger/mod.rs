@@ -92,7 +92,7 @@ type Check = Box<dyn Fn(&Ledger, u64)>;
 pub struct Ledger {
     pub name: String,
     pub promises: Promises,
-    /// Its place among the world's ledgers.
+    /// The number in its bodies: its place among the world's ledgers, or the place of its first sibling.
     number: u8,
     entries: RefCell<Entries>,
     check: OnceCell<Check>,
@@ -101,11 +101,19 @@ pub struct Ledger {
 impl Ledger {
     /// Opens a ledger, which the end of the run checks.
     pub fn open(world: &World, name: &str, promises: Promises) -> Rc<Self> {
+        let number = u8::try_from(world.ledgers.borrow().len()).expect("a run has few ledgers");
+        Ledger::open_numbered(world, name, promises, number)
+    }
+
+    /// Opens the ledger of another queue that gets the same messages. Each message must be sent in both ledgers.
+    pub fn open_sibling(&self, world: &World, name: &str, promises: Promises) -> Rc<Self> {
+        Ledger::open_numbered(world, name, promises, self.number)
+    }
+
+    fn open_numbered(world: &World, name: &str, promises: Promises, number: u8) -> Rc<Self> {
         note!("{name}: {promises:?}");
         promises.stages.iter().for_each(|stage| world.placements.watch(&stage.queue));
 
-        let mut ledgers = world.ledgers.borrow_mut();
-        let number = u8::try_from(ledgers.len()).expect("a run has few ledgers");
         let ledger = Rc::new(Ledger {
             name: name.into(),
             promises,
@@ -113,7 +121,7 @@ impl Ledger {
             entries: RefCell::default(),
             check: OnceCell::new(),
         });
-        ledgers.push(Rc::clone(&ledger));
+        world.ledgers.borrow_mut().push(Rc::clone(&ledger));
         ledger
     }
 

@@ -6,6 +6,7 @@
 
 mod clients;
 mod deletions;
+mod fan_out;
 mod flows;
 mod leads;
 pub mod link;
@@ -55,6 +56,8 @@ pub enum Story {
     QueueAhead,
     /// The promotion comes later than the MQTT sessions would have expired
     LatePromotion,
+    /// Queues share large bodies, and so do their copies, before and after a promotion
+    FanOut,
 }
 
 impl Story {
@@ -89,6 +92,7 @@ pub fn run(seed: u64, story: Story) -> Stats {
         Story::DrainHidden => unseen::drain_hidden(&mut sites, seed.is_multiple_of(2)),
         Story::Churn => unseen::churn(&mut sites),
         Story::QueueAhead => leads::run(&mut sites),
+        Story::FanOut => fan_out::run(&mut sites),
         Story::LatePromotion => sessions::run(&mut sites),
     });
 

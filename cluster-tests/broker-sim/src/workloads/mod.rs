@@ -5,6 +5,7 @@ mod bindings;
 mod channel_order;
 pub mod commits;
 pub mod deferrals;
+mod fan_out;
 pub mod gates;
 pub mod hoard;
 mod job_queues;
@@ -69,6 +70,8 @@ pub enum Workload {
     Deferrals,
     /// A backlog fills [small disks](crate::disks). Only plans with such disks have it.
     Hoard,
+    /// Fast and slow queues share large bodies, some of which get damaged. It is not in [`Workload::ALL`].
+    FanOut,
 }
 
 impl Workload {
@@ -147,6 +150,7 @@ pub async fn start(world: Rc<World>) {
             Workload::Groups => gates::start_groups(world, name).await,
             Workload::AtomicCommits => commits::start(world, name).await,
             Workload::Hoard => hoard::start(world, name).await,
+            Workload::FanOut => fan_out::start(world, name).await,
             Workload::Deferrals => deferrals::start(world, name),
             Workload::JobQueues if world.has_baseline() => job_queues::start(world, name).await,
             // The guarantees of job queues apply only with `khepri_db`.
