@@ -547,6 +547,25 @@ fn damaged_entries_are_fetched_from_whichever_replica_has_them() {
 }
 
 #[test]
+fn a_damaged_body_is_fetched_for_all_its_queues() {
+    passes("run 1 --script damaged-body");
+}
+
+#[test]
+fn copies_of_queues_keep_each_shared_body_once() {
+    for story in ["--script rebuilt-fan-out", "--script decommission-fan-out", "--standby fan-out"] {
+        passes(&format!("run 1 {story}"));
+    }
+}
+
+#[test]
+fn fast_and_slow_queues_share_bodies_amid_faults_and_damage() {
+    let plan = simulate("sweep --from 8090 --count 1 --list").unwrap();
+    assert!(plan.contains("FanOut"), "{plan}");
+    passes("run 8090");
+}
+
+#[test]
 fn a_deleted_classic_queue_passes_on_its_dead_letters_after_a_restart() {
     passes("run 1 --script deleted-source-restarts");
 }
