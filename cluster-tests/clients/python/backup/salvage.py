@@ -12,7 +12,8 @@ from backup.site import KINDS, REFUSED, UNAVAILABLE, WAIT, Line, Site, parse, sa
 def test_queues_are_filled(site: Site) -> None:
     for kind in KINDS:
         queue = site.declare(f"saved-{kind}", kind)
-        site.publish(queue, ["consumed", "first", "large" * 200_000])
+        # A second queue shares the large body. The salvaged head must still have that body's id.
+        site.publish(queue, ["consumed", "first", "large" * 200_000], headers={"CC": [site.declare(f"sharing-{kind}", kind)]})
         site.run("queues", "force_checkpoint")
         site.publish(queue, [f"doomed-{kind}"])
         site.publish(queue, ["last"])

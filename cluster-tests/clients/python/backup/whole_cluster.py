@@ -13,7 +13,7 @@ import pika
 from harness.wait import eventually
 from scenario import get_within
 
-from backup import contents
+from backup import contents, fan_out
 from backup.site import KINDS, UNAVAILABLE, WAIT, Line, Site, same
 
 BACKLOG = 600
@@ -48,7 +48,7 @@ class Load:
 
 def quiet_queues(site: Site) -> dict[tuple[str, str], list[Line]]:
     names = [(vhost, row["name"]) for vhost in ("/", "shop") for row in site.rows("list_queues", "-p", vhost, "name")]
-    return {(vhost, name): site.export(name, vhost) for vhost, name in names if not name.startswith("busy-")}
+    return {(vhost, name): site.export(name, vhost) for vhost, name in names if not name.startswith(("busy-", fan_out.PREFIX))}
 
 
 def seen_by_clients(site: Site) -> dict[str, Any]:
@@ -60,6 +60,7 @@ def seen_by_clients(site: Site) -> dict[str, Any]:
 
 def test_a_cluster_is_backed_up_under_load(site: Site) -> None:
     contents.fill(site)
+    fan_out.fill(site)
     for queue in declare_on_second_node(site):
         site.channel.queue_delete(queue)
     lines, load, backup = quiet_queues(site), Load(site), site.files / "backup"
@@ -133,6 +134,7 @@ def test_everything_is_restored(site: Site) -> None:
         assert numbers[0] == 0 if kind == "stream" else BACKLOG <= len(numbers) <= BACKLOG + 2, (queue, len(numbers))
     for name, found in seen_by_clients(site).items():
         assert found == seen[name], (name, [str(pair)[:600] for pair in zip(found, seen[name], strict=False) if pair[0] != pair[1]][:2])
+    fan_out.check(site)
     contents.check_mqtt(site)
     contents.check_job_queues(site)
     contents.check_unwritten_stream(site)

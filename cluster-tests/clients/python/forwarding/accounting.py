@@ -1,5 +1,6 @@
 """Exit status 0 means that every message is accounted for. Both clusters are Warren."""
 
+import base64
 import json
 import signal
 import subprocess
@@ -267,6 +268,19 @@ def test_what_no_consumer_gets_yet_moves_with_its_times(home: Site, peer: Site) 
     assert [round((at - due_at) / HOUR, 1) for at in (held["due_at"], delayed["due_at"], delayed["expires_at"])] == [0, 0, 1]
     assert (delayed["delivery_count"], home.depth("due")) == (3, 1)
     assert [binding["destination"] for binding in home.api("GET", f"exchanges/{home.v}/later/bindings/source")] == ["q"]
+
+
+def test_a_shared_body_keeps_its_id(home: Site, peer: Site) -> None:
+    """The target stores a body once for all messages with that id."""
+    peer.queue("a")
+    peer.queue("b", x_queue_type="quorum")
+    peer.channel.confirm_delivery()
+    peer.channel.basic_publish("", "a", bytes(5000), pika.BasicProperties(headers={"CC": ["b"]}))
+    [original] = peer.export("a")
+    assert b"body-id" in base64.b64decode(original["head"])
+
+    assert "found 2, arrived 2, left behind 0" in transfer(home, peer)
+    assert [line["head"] for queue in "ab" for line in home.export(queue)] == [original["head"]] * 2
 
 
 def test_an_exchange_is_pruned_only_without_delayed_messages(home: Site) -> None:
