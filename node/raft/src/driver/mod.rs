@@ -108,6 +108,7 @@ impl<M: StateMachine> Driver<M> {
                 stalled: false,
                 disk: Arc::default(),
                 disk_is_slow: false,
+                disk_is_tight: false,
                 slow_peers: Vec::new(),
                 window_scale: 1,
                 backlog: Meter::new(usize::MAX),
@@ -272,6 +273,7 @@ impl<M: StateMachine> Driver<M> {
             self.recheck_leaders();
         }
         self.tick_disk_health();
+        self.tick_disk_space();
         self.tick_timers();
         self.budget_elections();
         self.budget_transfers();

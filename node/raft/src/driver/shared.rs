@@ -34,6 +34,8 @@ pub(crate) struct Shared {
     /// What `disk` said at the last tick, of this node and of its peers.
     pub disk_is_slow: bool,
     pub slow_peers: Vec<NodeId>,
+    /// Whether the disk was near the limit of its alarm, or beyond it, at the last tick.
+    pub disk_is_tight: bool,
     /// Multiplies the configured limits on appends in flight and on uncommitted entries.
     pub window_scale: usize,
     /// Bytes that wait for the disk, of all shards.

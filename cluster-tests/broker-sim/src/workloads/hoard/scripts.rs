@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
+use warren_broker::alarms::DiskLimit;
 use warren_client::amqp091::{Client, Event};
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicAck, BasicConsume, ConfirmSelect, ExchangeDeclare, Properties, QueueBind};
@@ -132,6 +133,13 @@ async fn settle_behind_held_publish(world: &World) -> Attempt {
 async fn drain_delayed_messages(world: &World) -> Attempt {
     const DELAY_MS: u64 = 30_000;
     const BURST: u64 = 100;
+
+    // The default limit of so small a disk leaves less room than the classic store keeps in dead messages.
+    let raise_limit = world.operate(SMALL_NODE, |broker| async move {
+        broker.alarms().set_disk_limit(DiskLimit::Absolute(10 << 20)).await;
+        Ok::<_, !>(())
+    });
+    raise_limit.await?;
 
     Queue::new("local", QueueKind::Classic, 1).declare_at(SMALL_NODE).await?;
     let mut client = publisher().await?;

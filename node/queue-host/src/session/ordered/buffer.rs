@@ -29,6 +29,8 @@ pub(super) const REQUESTS_SOFT_LIMIT: usize = 32;
 const AWAITING_SYNC: usize = 128;
 /// Bytes of messages at which a request is closed. A request goes into one log entry whole.
 pub(super) const REQUEST_BYTES: usize = 512 << 10;
+/// Replaces [`REQUEST_BYTES`] while messages wait for disk space, so that they can use the little room that there is.
+const PROBE_BYTES: usize = 64 << 10;
 /// What a publish in flight costs besides its content: it is kept here, and is part of a request.
 pub(super) const PUBLISH_OVERHEAD: usize = size_of::<PendingPublish>() + size_of::<QueuedMessage>();
 /// The sequence number with which a queue accepts a publisher that it does not know.
@@ -280,7 +282,8 @@ impl SendBuffer {
         let start = self.cursor;
 
         let mut items = Vec::with_capacity(2);
-        let mut room = RequestRoom { operations: FULL_COMMANDS, bytes: REQUEST_BYTES };
+        let bytes = if self.room == RoomWait::Clear { REQUEST_BYTES } else { PROBE_BYTES };
+        let mut room = RequestRoom { operations: FULL_COMMANDS, bytes };
         while room.operations > 0 && room.bytes > 0 && self.has_unsent(held_from) && next_sender(self) == from {
             // A request is refused whole, so the commands so far must not share it with such messages.
             if !items.is_empty() && self.is_next_at_risk() {

@@ -44,6 +44,10 @@ impl<M: StateMachine> Driver<M> {
     pub fn set_backlog(&mut self, backlog: Meter) {
         self.shared.backlog = backlog;
     }
+
+    pub(in crate::driver) fn tick_disk_space(&mut self) {
+        self.shared.disk_is_tight = !self.shared.store.has_room_above_limit(STAGING_BYTES, 0);
+    }
 }
 
 impl DiskGuard {

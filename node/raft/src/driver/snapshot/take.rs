@@ -33,6 +33,9 @@ const MAX_EAGER_DIVISOR: usize = 64;
 const THRESHOLD_GROUPS: usize = 16;
 /// ... down to this fraction each.
 const MAX_THRESHOLD_DIVISOR: usize = 256;
+/// The threshold on a disk that is nearly full. Messages may wait for the space that consumers have freed, and without
+/// those messages the usual threshold would never be reached.
+const TIGHT_DISK_THRESHOLD: u64 = 64 << 10;
 
 /// The snapshots that a member takes itself. Each is encoded, then written, then durable.
 ///
@@ -187,7 +190,9 @@ impl Snapshots {
         let cost = self.cost(replica, shared);
         let config = &shared.config;
         let long = self.replayed >= config.snapshot_replay_bytes.max(MIN_GAIN * cost);
-        let frees_enough = reclaimable >= self.threshold_among(shared.groups) || (many && reclaimable > 0);
+        let frees_enough = reclaimable >= self.threshold_among(shared.groups)
+            || (many && reclaimable > 0)
+            || (shared.disk_is_tight && reclaimable >= TIGHT_DISK_THRESHOLD);
         let worth = (frees_enough && reclaimable >= MIN_GAIN * cost) || long;
 
         let eager = reclaimable.min(self.replayed) >= self.eager_bytes(cost, shared)
