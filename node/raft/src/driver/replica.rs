@@ -106,7 +106,14 @@ impl<M: StateMachine> Replica<M> {
         let log = &self.raw.raft.raft_log;
         let applied = self.state.applied.min(log.persisted);
         if applied > log.applied {
+            let last_index = self.last_index();
             self.raw.advance_apply_to(applied);
+
+            // Raft has appended the entry that leaves a joint configuration, and would send it only after the next
+            // heartbeat. Until then the group needs a majority of its old voters too.
+            if self.last_index() > last_index {
+                self.raw.raft.bcast_append();
+            }
         }
     }
 

@@ -31,6 +31,14 @@ impl Membership {
         self.members.iter().filter(|m| m.role == MemberRole::Voter)
     }
 
+    /// A member's role as operators may rely on it. A new voter counts as a learner until the joint configuration has
+    /// ended, because it cannot stand in for an old voter before that.
+    pub fn settled_role(&self, uid: MemberUid) -> Option<MemberRole> {
+        let role = self.member(uid)?.role;
+        let is_incoming = role == MemberRole::Voter && self.is_joint() && !self.outgoing.contains(&uid);
+        Some(if is_incoming { MemberRole::Promotable { target: self.index } } else { role })
+    }
+
     /// Whether a joint change is in progress.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()

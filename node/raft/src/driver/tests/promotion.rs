@@ -111,6 +111,9 @@ fn either_learner_may_be_lost_in_the_joint_configuration() {
             is_joint(&c)
         }));
 
+        let seen = c.status(0).unwrap().membership.settled_role(c.nodes[lost].uid);
+        assert!(matches!(seen, Some(MemberRole::Promotable { .. })), "it cannot stand in for the old voter yet");
+
         c.crash(lost);
         assert!(commits(&mut c) && !is_joint(&c));
     }

@@ -145,7 +145,8 @@ fn group(broker: &Broker, nodes: &[Node], replicas: &Replicas, group: GroupId, t
 
     let member = |id: NodeId| {
         let report = replicas.on(group, id).cloned();
-        let role = local.as_ref().map(|status| status.membership.on_node(id).map(|member| member.role));
+        let membership = local.as_ref().map(|status| &status.membership);
+        let role = membership.map(|group| group.on_node(id).and_then(|member| group.settled_role(member.uid)));
         let votes_here = role.map(|role| role == Some(MemberRole::Voter));
         Member {
             node: nodes

@@ -244,7 +244,8 @@ pub(crate) fn targets(broker: &Broker, vhost: &str) -> Result<Vec<Arc<QueueTarge
 /// The nodes whose majority the queue needs. Only a member knows who votes; other nodes assume that all members do.
 fn voters(broker: &Broker, target: &QueueTarget) -> Vec<NodeId> {
     let Some(status) = broker.queues().status(target.group) else { return target.nodes() };
-    let voters = status.membership.members.iter().filter(|member| member.role == MemberRole::Voter);
+    let group = &status.membership;
+    let voters = group.members.iter().filter(|member| group.settled_role(member.uid) == Some(MemberRole::Voter));
     voters.map(|member| member.node).collect()
 }
 

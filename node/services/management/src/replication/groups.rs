@@ -186,7 +186,7 @@ pub fn local_replicas(broker: &Broker, request: &Request) -> Vec<Replica> {
             // Cap the index at what is synced. A member may apply entries before they are on its disk, but only durable
             // entries make it safe to stop another member.
             applied: Some(status.applied.min(status.last_written)),
-            voter: status.membership.member(status.me).map(|own| own.role == MemberRole::Voter),
+            voter: status.membership.settled_role(status.me).map(|role| role == MemberRole::Voter),
             incomplete: streams.is_incomplete(status.group) || damaged.binary_search(&status.group).is_ok(),
             missing_bytes: streams.local_status(status.group).map(|stream| stream.missing_bytes),
             supported: (status.supported.0.0, status.supported.1.0),
@@ -320,8 +320,7 @@ pub fn local_member(broker: &Broker, group: GroupId) -> Option<MemberInfo> {
     } else {
         broker.queues().status(group)
     }?;
-    let own = status.membership.members.iter().find(|member| member.uid == status.me);
-    let membership = match own.map(|member| member.role) {
+    let membership = match status.membership.settled_role(status.me) {
         Some(MemberRole::Voter) => "voter",
         Some(MemberRole::Promotable { .. }) => "promotable",
         Some(MemberRole::NonVoter) => "non_voter",
