@@ -6,8 +6,11 @@
 //!
 //! A table belongs to one stream, and a frame is abridged only when that stream sends it. So neither a dropped frame nor a
 //! new connection can leave a reference without its body.
+//!
+//! A new body is left out too if the listener has [lent](super::loans) it to the stream.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -20,6 +23,7 @@ use warren_proto::peer::{AbridgedFrame, AgeBodies, Frame, OmittedBodies, frame};
 
 use super::MAX_MESSAGE;
 use super::fragment::{self, Malformed, payloads};
+use super::loans::{Borrowed, Lender, Loans};
 use crate::meter::{Charge, Meter};
 
 /// The response header by which a listener says that it takes abridged frames. It holds the size of its table.
@@ -79,20 +83,25 @@ pub(super) fn offer(table_bytes: usize, headers: &mut MetadataMap) {
 /// The dialer's end of a stream. It remembers only keys.
 pub(super) struct BodySender {
     sent: RecentBodies<()>,
-    /// Runs only while the table holds a body.
+    pub(super) borrowed: Borrowed,
+    /// Set on the queue lane, whose bodies come back on the listener's append lane.
+    lender: Option<Arc<Lender>>,
+    /// Runs only while the table holds a body, or a body is borrowed.
     aging: Option<Pin<Box<Sleep>>>,
 }
 
 impl BodySender {
     /// `None` unless the listener's response offers to take abridged frames.
-    pub(super) fn offered_in(headers: &MetadataMap) -> Option<Self> {
+    pub(super) fn offered_in(headers: &MetadataMap, lender: Option<Arc<Lender>>) -> Option<Self> {
         let table_bytes = headers.get(HEADER)?.to_str().ok()?.parse().ok()?;
-        Some(BodySender { sent: RecentBodies::new(table_bytes), aging: None })
+        Some(BodySender { sent: RecentBodies::new(table_bytes), borrowed: Borrowed::default(), lender, aging: None })
     }
 
-    /// The frame to send in place of `frame`. It must be the stream's next frame. Copies no body.
+    /// The frame to send in place of `frame`. It must be the stream's next frame.
     pub(super) fn abridge(&mut self, mut frame: Frame) -> Frame {
         let mut abridged = AbridgedFrame::default();
+        let mut new_keys = Vec::new();
+        let mut whole_bytes = 0;
         for (position, payload) in (0..).zip(payloads(&mut frame)) {
             let bodies = shared_bodies(payload);
             if bodies.is_empty() {
@@ -104,16 +113,21 @@ impl BodySender {
             for (row, range) in bodies {
                 row.encode(&mut table);
                 self.sent.get_or_fetch(row.key, || {
-                    abridged.bodies.push(payload.slice(range));
+                    new_keys.push(row.key);
+                    abridged.bodies.push(if self.borrowed.take(row.key) { Bytes::new() } else { payload.slice(range) });
                     Some(())
                 });
             }
             abridged.omitted.push(OmittedBodies { position, table: table.into() });
+            whole_bytes += payload.len();
             *payload = batch.without_shared_bodies();
         }
 
         if abridged.omitted.is_empty() {
             return frame;
+        }
+        if let Some(lender) = &self.lender {
+            abridged.lent_to = lender.lend(&new_keys, &abridged.bodies, whole_bytes).unwrap_or(0);
         }
         abridged.frame = Some(Box::new(frame));
         Frame { kind: Some(frame::Kind::Abridged(Box::new(abridged))) }
@@ -121,20 +135,21 @@ impl BodySender {
 
     /// The frame that ages the listener's table, once that is due. It must be the stream's next frame.
     pub(super) fn poll_aging(&mut self, cx: &mut Context<'_>) -> Poll<Frame> {
-        if self.sent.is_empty() {
+        if self.sent.is_empty() && self.borrowed.is_empty() {
             return Poll::Pending;
         }
         ready!(self.aging.get_or_insert_with(|| Box::pin(sleep(AGING_INTERVAL))).as_mut().poll(cx));
 
         self.aging = None;
         self.sent.age();
-        Poll::Ready(Frame { kind: Some(frame::Kind::AgeBodies(AgeBodies {})) })
+        Poll::Ready(Frame { kind: Some(frame::Kind::AgeBodies(AgeBodies { returned: self.borrowed.age() })) })
     }
 }
 
 /// The listener's end of a stream.
 pub(super) struct BodyReceiver {
     received: RecentBodies<(Bytes, Charge)>,
+    pub(super) loans: Arc<Loans>,
     meter: Meter,
     /// Bytes rebuilt since other tasks last had a turn.
     rebuilt: usize,
@@ -149,16 +164,26 @@ struct Resolved {
 }
 
 impl BodyReceiver {
-    /// A receiver that keeps up to `table_bytes` and two further bodies, and charges them to `meter`.
-    pub(super) fn new(table_bytes: usize, meter: Meter) -> Self {
-        BodyReceiver { received: RecentBodies::new(table_bytes), meter, rebuilt: 0 }
+    /// A receiver for the stream whose `open` had this sequence. It keeps up to `table_bytes` and two further bodies,
+    /// lends up to half as much, and charges all to `meter`.
+    pub(super) fn new(stream: u64, table_bytes: usize, meter: Meter) -> Self {
+        let loans = Loans::new(stream, table_bytes / 2, meter.clone());
+        BodyReceiver { received: RecentBodies::new(table_bytes), loans, meter, rebuilt: 0 }
     }
 
     /// Takes the stream's next frame. Returns it as it was queued at the dialer, or `None` if it only ages the table.
-    pub(super) async fn restore(&mut self, frame: Frame) -> Result<Option<Frame>, Malformed> {
+    /// If the dialer lends bodies to a stream of this node, `borrow` gets that stream and their keys.
+    pub(super) async fn restore(
+        &mut self,
+        frame: Frame,
+        borrow: impl FnOnce(u64, Vec<BodyKey>),
+    ) -> Result<Option<Frame>, Malformed> {
         let resolved = match frame.kind {
-            Some(frame::Kind::Abridged(abridged)) => self.resolve(*abridged).ok_or(Malformed)?,
-            Some(frame::Kind::AgeBodies(_)) => {
+            Some(frame::Kind::Abridged(abridged)) => self.resolve(*abridged, borrow).ok_or(Malformed)?,
+            Some(frame::Kind::AgeBodies(AgeBodies { mut returned })) => {
+                while let Some(key) = BodyKey::take(&mut returned) {
+                    self.loans.take(key);
+                }
                 self.received.age();
                 return Ok(None);
             }
@@ -177,20 +202,26 @@ impl BodyReceiver {
         resolved.rebuild().map(Some).ok_or(Malformed)
     }
 
-    fn resolve(&mut self, AbridgedFrame { frame, omitted, bodies }: AbridgedFrame) -> Option<Resolved> {
+    fn resolve(&mut self, abridged: AbridgedFrame, borrow: impl FnOnce(u64, Vec<BodyKey>)) -> Option<Resolved> {
+        let AbridgedFrame { frame, omitted, bodies, lent_to } = abridged;
         let frame = frame.filter(|frame| matches!(frame.kind, Some(frame::Kind::Raft(_) | frame::Kind::Broker(_))))?;
         let mut resolved = Resolved { frame: *frame, bodies: Vec::with_capacity(omitted.len()), bytes: 0 };
         let mut new_bodies = bodies.into_iter();
+        let mut new_keys = Vec::new();
 
         for OmittedBodies { position, table } in omitted {
             let mut bodies = Vec::new();
             for row in SharedBody::parse_table(&table)? {
                 let (body, _) = self.received.get_or_fetch(row.key, || {
-                    let body = new_bodies.next().filter(|body| body.len() == row.key.length as usize)?;
-                    // A slice would keep the whole receive buffer alive. A fragmented body has a buffer of its own.
-                    let body = if body.len() > fragment::LARGE { body } else { Bytes::copy_from_slice(&body) };
+                    let body = match new_bodies.next()? {
+                        body if body.is_empty() => self.loans.take(row.key)?,
+                        // A fragmented body has a buffer of its own. A slice would keep the whole receive buffer alive.
+                        body if body.len() > fragment::LARGE => body,
+                        body => Bytes::copy_from_slice(&body),
+                    };
+                    new_keys.push(row.key);
                     let charge = self.meter.charge(body.len());
-                    Some((body, charge))
+                    (body.len() == row.key.length as usize).then_some((body, charge))
                 })?;
                 resolved.bytes += body.len();
                 bodies.push((row, body.clone()));
@@ -198,6 +229,9 @@ impl BodyReceiver {
             resolved.bodies.push((position, bodies));
         }
 
+        if lent_to != 0 {
+            borrow(lent_to, new_keys);
+        }
         // A body that is left over shows that the two tables differ.
         (new_bodies.next().is_none() && resolved.bytes <= MAX_MESSAGE).then_some(resolved)
     }
@@ -247,28 +281,45 @@ pub(super) mod tests {
         sender: BodySender,
         receiver: BodyReceiver,
         meter: Meter,
+        /// The keys that the sender has lent to the receiver's node.
+        lent: Vec<BodyKey>,
     }
 
     impl Link {
         fn new() -> Self {
+            Self::lending(None)
+        }
+
+        fn lending(lender: Option<Arc<Lender>>) -> Self {
             let meter = Meter::new(usize::MAX);
-            let receiver = BodyReceiver::new(TABLE_BYTES, meter.clone());
+            let receiver = BodyReceiver::new(1, TABLE_BYTES, meter.clone());
             let mut headers = MetadataMap::new();
             offer(TABLE_BYTES, &mut headers);
-            Link { sender: BodySender::offered_in(&headers).unwrap(), receiver, meter }
+            Link { sender: BodySender::offered_in(&headers, lender).unwrap(), receiver, meter, lent: Vec::new() }
         }
 
         /// Checks that a frame arrives as it was sent, and returns its bytes on the wire.
         async fn transmit(&mut self, frame: Frame) -> usize {
             let wire = self.sender.abridge(frame.clone()).encode_to_vec();
-            assert!(self.receiver.restore(Frame::decode(&wire[..]).unwrap()).await == Ok(Some(frame)));
+            assert!(self.receive(Frame::decode(&wire[..]).unwrap()).await == Ok(Some(frame)));
             wire.len()
+        }
+
+        async fn receive(&mut self, frame: Frame) -> Result<Option<Frame>, Malformed> {
+            self.receiver.restore(frame, |_, keys| self.lent.extend(keys)).await
+        }
+
+        /// Lets the interval of aging pass.
+        async fn age(&mut self) {
+            self.sender.aging = Some(Box::pin(sleep(Duration::ZERO)));
+            let aging = poll_fn(|cx| self.sender.poll_aging(cx)).await;
+            assert_eq!(self.receive(aging).await, Ok(None));
         }
     }
 
     #[test]
     fn a_listener_that_makes_no_offer_gets_whole_frames() {
-        assert!(BodySender::offered_in(&MetadataMap::new()).is_none());
+        assert!(BodySender::offered_in(&MetadataMap::new(), None).is_none());
     }
 
     #[tokio::test]
@@ -290,14 +341,38 @@ pub(super) mod tests {
 
         for _ in 0..2 {
             assert_eq!(link.meter.used(), MIN_SHARED_BYTES);
-            link.sender.aging = Some(Box::pin(sleep(Duration::ZERO)));
-            let aging = poll_fn(|cx| link.sender.poll_aging(cx)).await;
-            assert_eq!(link.receiver.restore(aging).await, Ok(None));
+            link.age().await;
         }
         assert_eq!(link.meter.used(), 0);
         assert!(poll_fn(|cx| Poll::Ready(link.sender.poll_aging(cx))).await.is_pending());
         assert!(link.sender.aging.is_none());
         assert!(link.transmit(frame).await > MIN_SHARED_BYTES);
+    }
+
+    #[tokio::test]
+    async fn a_lent_body_does_not_travel_back_and_unused_loans_are_returned() {
+        let frame = |id| append(&[vec![(id, MIN_SHARED_BYTES)]]);
+        let lender = Arc::new(Lender::default());
+        let mut appends = Link::new();
+        lender.serve(&appends.receiver.loans);
+        let mut publishes = Link::lending(Some(lender));
+
+        // There is room to lend four bodies.
+        for id in 1..=5 {
+            publishes.transmit(frame(id)).await;
+        }
+        appends.sender.borrowed.extend(std::mem::take(&mut publishes.lent));
+        assert_eq!(appends.meter.used(), 4 * MIN_SHARED_BYTES);
+
+        for id in [1, 4, 1] {
+            assert!(appends.transmit(frame(id)).await < 200);
+        }
+        assert!(appends.transmit(frame(5)).await > MIN_SHARED_BYTES);
+
+        appends.age().await;
+        appends.age().await;
+        assert_eq!(appends.meter.used(), 0);
+        assert!(appends.transmit(frame(2)).await > MIN_SHARED_BYTES);
     }
 
     #[tokio::test]
@@ -307,9 +382,9 @@ pub(super) mod tests {
         let with_body = link.sender.abridge(frame.clone());
         let without_body = link.sender.abridge(frame);
 
-        assert_eq!(link.receiver.restore(without_body).await, Err(Malformed));
-        assert!(link.receiver.restore(with_body.clone()).await.is_ok());
-        assert_eq!(link.receiver.restore(with_body).await, Err(Malformed));
+        assert_eq!(link.receive(without_body).await, Err(Malformed));
+        assert!(link.receive(with_body.clone()).await.is_ok());
+        assert_eq!(link.receive(with_body).await, Err(Malformed));
     }
 
     proptest! {

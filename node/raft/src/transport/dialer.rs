@@ -21,6 +21,7 @@ use super::dial::{self, DialError, Dialed, Reach};
 use super::fragment;
 use super::lane::{Lane, OnBreak, Outbox};
 use super::liveness::{Detector, PeerStatus};
+use super::loans::Lender;
 use super::receipt::{self, Position};
 use super::relay::{self, RelaySearch, Route};
 use super::round_trip::RoundTrip;
@@ -288,6 +289,11 @@ impl LaneDialer {
         &self.remote.lanes[self.lane.number()]
     }
 
+    /// What lends the bodies of this lane to the peer's append lane. Only the bodies of publishes come back.
+    fn lender(&self) -> Option<Arc<Lender>> {
+        (self.lane == Lane::Queue).then(|| self.inner.inlet(self.remote.node, Lane::Append).lender.clone())
+    }
+
     /// Opens the control lane and runs until it ends. A relayed lane also ends when the direct link works again; the
     /// new direct connection is then returned.
     async fn keep_control(&self, direct: Option<Dialed>) -> Result<Option<Dialed>, DialError> {
@@ -426,8 +432,10 @@ impl LaneDialer {
         let response = opening.map_err(|_| DialError::Unreachable("the lane was not accepted in time".into()))?;
         let response = response.map_err(unreachable)?;
 
+        // The notices of an earlier stream's loans may have been lost with it.
+        let lender = self.lender().inspect(|lender| lender.cancel());
         outbox.set_fragments(response.metadata().contains_key(fragment::HEADER));
-        outbox.set_body_sender(BodySender::offered_in(response.metadata()));
+        outbox.set_body_sender(BodySender::offered_in(response.metadata(), lender));
         outbox.resume(Position::read(response.metadata()));
         outbox.opened();
         Ok(response)

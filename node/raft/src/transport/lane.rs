@@ -11,7 +11,7 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 use prost::Message;
 use warren_env::time::Instant;
-use warren_proto::batch::MIN_SHARED_BYTES;
+use warren_proto::batch::{BodyKey, MIN_SHARED_BYTES};
 use warren_proto::peer::{Frame, LaneOpen, frame};
 
 use super::bodies::BodySender;
@@ -134,8 +134,10 @@ struct State {
     waker: Option<Waker>,
     /// Whether that stream's listener takes fragments.
     fragments: bool,
-    /// Set if that stream's listener takes abridged frames, until the stream takes it with its first frames.
+    /// Set if that stream's listener takes abridged frames, until the open stream takes it.
     body_sender: Option<BodySender>,
+    /// The bodies that were lent to that stream since it last looked.
+    borrowed: Vec<BodyKey>,
     /// Bytes of the retained frames in `waiting` and `in_flight`.
     retained_bytes: usize,
 }
@@ -175,6 +177,7 @@ impl Outbox {
                 waker: None,
                 fragments: false,
                 body_sender: None,
+                borrowed: Vec::new(),
             }),
             frames: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -227,6 +230,7 @@ impl Outbox {
     pub(crate) fn attach(self: &Arc<Self>, marker: Option<Marker>) -> LaneStream {
         let mut state = self.state.lock();
         state.attempt = next_attempt();
+        state.borrowed = Vec::new();
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
@@ -276,6 +280,22 @@ impl Outbox {
     /// Says whether the listener takes abridged frames, before the stream is [opened](Self::opened).
     pub(super) fn set_body_sender(&self, sender: Option<BodySender>) {
         self.state.lock().body_sender = sender;
+    }
+
+    /// Tells a stream of the bodies that its listener has [lent](super::loans) to it, unless that stream has ended.
+    pub(super) fn borrow_bodies(&self, stream: u64, keys: Vec<BodyKey>) {
+        let mut state = self.state.lock();
+        if state.attempt != stream {
+            return;
+        }
+        state.borrowed.extend(keys);
+
+        // The stream has to return the bodies even if it gets no frame to send.
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     /// Says how far earlier streams got, if the listener sends receipts, before the stream is [opened](Self::opened).
@@ -410,18 +430,24 @@ impl Stream for LaneStream {
             if state.attempt != this.attempt {
                 return Poll::Ready(None);
             }
+            let is_open = matches!(state.phase, LaneState::Open);
+            if is_open {
+                this.bodies = this.bodies.take().or_else(|| state.body_sender.take());
+                let lent = std::mem::take(&mut state.borrowed);
+                if let Some(bodies) = &mut this.bodies {
+                    bodies.borrowed.extend(lent);
+                }
+            }
+
             // Send nothing until the listener has accepted the stream. An earlier frame could be lost without a gap
             // being reported.
-            if !matches!(state.phase, LaneState::Open) || state.waiting.is_empty() {
+            if !is_open || state.waiting.is_empty() {
                 state.waker = Some(cx.waker().clone());
                 drop(state);
                 return this.bodies.as_mut().map_or(Poll::Pending, |bodies| bodies.poll_aging(cx).map(Some));
             }
 
-            if this.count == 0 {
-                this.fragments = state.fragments;
-                this.bodies = state.body_sender.take();
-            }
+            this.fragments = state.fragments;
             std::mem::swap(&mut state.waiting, &mut this.taken);
             for queued in &this.taken {
                 this.count += 1;

@@ -31,6 +31,7 @@ use super::encryption;
 use super::fragment::{self, Malformed, Reassembly};
 use super::lane::Lane;
 use super::liveness::ProcessId;
+use super::loans::Lender;
 use super::marks::Marker;
 use super::receipt::{self, Position, Receipts};
 use super::relay;
@@ -64,6 +65,8 @@ pub(crate) struct Inlet {
     pub received: AtomicU64,
     /// Frames that were passed to the handler.
     pub(super) handled: AtomicU64,
+    /// Lends bodies to the stream that delivers.
+    pub(super) lender: Arc<Lender>,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -304,7 +307,13 @@ impl PeerService {
     ) {
         let process = ProcessId { incarnation: peer.incarnation, start: peer.start };
         let mut reassembly = Reassembly::default();
-        let mut bodies = BodyReceiver::new(self.body_table_bytes(), self.inner.recent_bodies.clone());
+        let mut bodies = BodyReceiver::new(mine.sequence, self.body_table_bytes(), self.inner.recent_bodies.clone());
+        inlet.lender.serve(&bodies.loans);
+        let borrow = |stream, keys| {
+            if let Some(remote) = self.inner.remote(peer.node) {
+                remote.lanes[Lane::Append.number()].borrow_bodies(stream, keys);
+            }
+        };
         let mut data_at_last_sample = 0;
         let marker = self.inner.marker(peer.node);
         loop {
@@ -342,11 +351,11 @@ impl PeerService {
 
             let bytes = frame.encoded_len();
             inlet.received.fetch_add(bytes as u64, Ordering::Relaxed);
-            let frame = match bodies.restore(frame).await {
+            let frame = match bodies.restore(frame, &borrow).await {
                 Ok(Some(frame)) => frame,
                 Ok(None) => continue,
                 Err(Malformed) => {
-                    warn!(peer = %peer.name, ?lane, "malformed shared bodies, closing the lane");
+                    warn!(peer = %peer.name, ?lane, "frame lacks a shared body, closing the lane");
                     break;
                 }
             };

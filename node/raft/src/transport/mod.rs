@@ -5,7 +5,8 @@
 //! delivered at most once, and where frames may have been lost both ends learn of it by a [`PeerEvent::Gap`]. Only
 //! [retained](Transport::send_retained) frames are sent again.
 //!
-//! A body that the payloads of many queues share crosses a lane once (see `bodies.rs`).
+//! A body that the payloads of many queues share crosses a lane once (see `bodies.rs`), and does not return to the node
+//! that published it (see `loans.rs`).
 //!
 //! Every connection starts with a challenge (see `secret.rs`); until it is passed the listener serves nothing else.
 //! Between hosts the challenge runs inside mutual TLS, with the certificates of [`TransportConfig::tls`] or with a key
@@ -30,6 +31,7 @@ mod inline;
 mod lane;
 mod listener;
 mod liveness;
+mod loans;
 mod marks;
 mod pace;
 mod pauses;
