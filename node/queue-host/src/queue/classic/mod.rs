@@ -28,3 +28,6 @@ pub(super) use cursor::ClassicSource;
 pub use host::ClassicHost;
 pub use host::{Machines, recover};
 pub use journal::JournalWriter;
+
+#[cfg(test)]
+mod machine_costs;
