@@ -1,8 +1,10 @@
 //! What one large message to many queues sends and writes, summed over three nodes. The bytes sent include the client's.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use tokio::time::sleep;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicConsume, ConfirmSelect, ExchangeDeclare, QueueBind};
@@ -23,6 +25,8 @@ const BODY: u64 = 32 << 10;
 const MESSAGES: u64 = 10;
 const QUEUES: usize = 60;
 const MANY_QUEUES: usize = 1000;
+/// A single client would need minutes to declare all queues.
+const DECLARING_CLIENTS: usize = 30;
 /// What each further queue may add to the bytes sent, and to the bytes written.
 const BYTES_PER_QUEUE: u64 = 2 << 10;
 /// Time for the slowest follower to get the last message.
@@ -63,22 +67,26 @@ pub async fn fan_out(world: &World) -> Attempt {
 }
 
 /// Binds default queues to a fanout exchange. They are declared at `nodes` in turn, which then lead them.
-async fn subscribe(exchange: &str, numbers: std::ops::Range<usize>, nodes: &[usize]) -> Attempt {
-    for (turn, node) in nodes.iter().enumerate() {
-        let mut client = connect(*node).await?;
-        let declare =
-            ExchangeDeclare { exchange: short(exchange), kind: short("fanout"), durable: true, ..Default::default() };
-        client.call(declare).await?;
+async fn subscribe(exchange: &str, numbers: Range<usize>, nodes: &[usize]) -> Attempt {
+    let clients = (0..DECLARING_CLIENTS).map(|turn| {
+        subscribe_at(nodes[turn % nodes.len()], exchange, numbers.clone().skip(turn).step_by(DECLARING_CLIENTS))
+    });
+    try_join_all(clients).await?;
+    Ok(())
+}
 
-        for number in numbers.clone().skip(turn).step_by(nodes.len()) {
-            let queue = Queue::new(&format!("{exchange}-{number}"), QueueKind::Classic, 1);
-            queue.declare(&mut client).await?;
-            client
-                .call(QueueBind { queue: short(&queue.name), exchange: short(exchange), ..Default::default() })
-                .await?;
-        }
-        client.close().await;
+async fn subscribe_at(node: usize, exchange: &str, numbers: impl Iterator<Item = usize>) -> Attempt {
+    let mut client = connect(node).await?;
+    let declare =
+        ExchangeDeclare { exchange: short(exchange), kind: short("fanout"), durable: true, ..Default::default() };
+    client.call(declare).await?;
+
+    for number in numbers {
+        let queue = Queue::new(&format!("{exchange}-{number}"), QueueKind::Classic, 1);
+        queue.declare(&mut client).await?;
+        client.call(QueueBind { queue: short(&queue.name), exchange: short(exchange), ..Default::default() }).await?;
     }
+    client.close().await;
     Ok(())
 }
 
