@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_metastore::records::QueueKind;
 use warren_proto::amqp091::{BasicConsume, ConfirmSelect, ExchangeDeclare, QueueBind};
@@ -67,12 +67,13 @@ pub async fn fan_out(world: &World) -> Attempt {
 }
 
 /// Binds default queues to a fanout exchange. They are declared at `nodes` in turn, which then lead them.
-async fn subscribe(exchange: &str, numbers: Range<usize>, nodes: &[usize]) -> Attempt {
-    let clients = (0..DECLARING_CLIENTS).map(|turn| {
-        subscribe_at(nodes[turn % nodes.len()], exchange, numbers.clone().skip(turn).step_by(DECLARING_CLIENTS))
-    });
-    try_join_all(clients).await?;
-    Ok(())
+async fn subscribe(exchange: &'static str, numbers: Range<usize>, nodes: &[usize]) -> Attempt {
+    let mut clients = JoinSet::new();
+    for turn in 0..DECLARING_CLIENTS {
+        let own_numbers = numbers.clone().skip(turn).step_by(DECLARING_CLIENTS);
+        clients.spawn_local(subscribe_at(nodes[turn % nodes.len()], exchange, own_numbers));
+    }
+    clients.join_all().await.into_iter().collect()
 }
 
 async fn subscribe_at(node: usize, exchange: &str, numbers: impl Iterator<Item = usize>) -> Attempt {
