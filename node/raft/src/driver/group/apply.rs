@@ -53,7 +53,7 @@ impl<M: StateMachine> Group<M> {
     fn apply_entry(&mut self, entry: &eraftpb::Entry, shared: &mut Shared) {
         let index = entry.index;
         let term = entry.term;
-        self.snapshots.count_applied(entry.data.len());
+        self.snapshots.count_entry(&entry.data);
 
         let id = self.replica.id;
         let pinned_until = (index > self.replica.raw.store().written()).then(|| shared.last_write());

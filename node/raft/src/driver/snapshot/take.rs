@@ -48,6 +48,8 @@ pub(crate) struct Snapshots {
     at: u64,
     /// Bytes of entries applied since: what a restart would replay.
     replayed: u64,
+    /// The shared bodies among those bytes.
+    shared_bytes: u64,
     /// The state size of the newest durable snapshot.
     size: StateSize,
     /// Whether the newest snapshot was encoded on another thread, which may have to sync files for it.
@@ -122,6 +124,7 @@ impl Snapshots {
             last_ms: 0,
             at: applied,
             replayed: 0,
+            shared_bytes: 0,
             size,
             costly: false,
             encoding: None,
@@ -180,6 +183,12 @@ impl Snapshots {
         self.replayed += bytes as u64;
     }
 
+    /// An entry with this data was applied.
+    pub fn count_entry(&mut self, data: &[u8]) {
+        self.count_applied(data.len());
+        self.shared_bytes += shared_bodies(data).iter().map(|(_, body)| body.len() as u64).sum::<u64>();
+    }
+
     /// Whether a snapshot would now free enough, or spare a restart enough, to be worth its cost.
     pub fn is_due(&self, replica: &Replica<impl StateMachine>, shared: &Shared) -> bool {
         let applied = replica.state.applied;
@@ -195,7 +204,8 @@ impl Snapshots {
             || (shared.disk_is_tight && reclaimable >= TIGHT_DISK_THRESHOLD);
         let worth = (frees_enough && reclaimable >= MIN_GAIN * cost) || long;
 
-        let eager = reclaimable.min(self.replayed) >= self.eager_bytes(cost, shared)
+        // Shared bodies are no reason to hurry: they fill the segment only once for all groups.
+        let eager = reclaimable.min(self.replayed - self.shared_bytes) >= self.eager_bytes(cost, shared)
             && !replica.has_follower_below(self.at, shared);
         eager || (worth && shared.now_ms >= self.last_ms + Snapshots::pause(cost, config))
     }
@@ -236,6 +246,7 @@ impl Snapshots {
         self.costly = matches!(snapshot, Taken::Frozen(_));
         self.encoding = Some((self.taken, meta));
         self.replayed = 0;
+        self.shared_bytes = 0;
         self.last_ms = shared.now_ms;
         self.at = applied;
         self.draw_threshold(&shared.config, replica.id);
@@ -313,6 +324,7 @@ impl Snapshots {
         self.live_commands = LiveCommands::default();
         shared.store.retain(replica.id, replica.state.machine.live_commands());
         self.replayed = 0;
+        self.shared_bytes = 0;
         self.size = StateSize { whole: state_len, rewritten: state_len };
         self.at = applied;
         self.last_ms = shared.now_ms;
