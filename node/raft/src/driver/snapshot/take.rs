@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use raft::ProgressState;
+use warren_proto::batch::shared_bodies;
 use warren_proto::ids::GroupId;
 
 use super::dead_entries::DeadEntries;
