@@ -44,6 +44,7 @@ impl Machine {
             self.departures.dead_letter(&self.config, DeadReason::MaxLen, entry, fx);
             self.expire(now_ms, fx);
         }
+        self.shrink_allowance();
     }
 
     /// Gives messages to consumers that can take one, in turn, until there are no more of either.

@@ -77,14 +77,18 @@ impl Queue {
         self.messages.take_dropped(meta.version)
     }
 
-    /// Enforces the length limits: drops the excess messages, or tells publishers to stop and later to resume. Each
-    /// dropped message takes one from `budget`.
-    pub(super) fn enforce_limits(&mut self, meta: &Meta, budget: &mut usize, fx: &mut Effects) {
+    #[inline]
+    fn shrink_allowance(&mut self) {
         if !self.puts.allowance.is_none() {
             let needed = self.needed_allowance();
             self.puts.allowance.shrink_to(needed);
         }
+    }
 
+    /// Enforces the length limits: drops the excess messages, or tells publishers to stop and later to resume. Each
+    /// dropped message takes one from `budget`.
+    pub(super) fn enforce_limits(&mut self, meta: &Meta, budget: &mut usize, fx: &mut Effects) {
+        self.shrink_allowance();
         while *budget > 0 && self.drops_owed() {
             let Some(message) = self.take_dropped(meta) else {
                 break;
@@ -93,6 +97,10 @@ impl Queue {
             self.count_drop(Drops::count_eviction);
             self.dead_letter(DeadReason::MaxLen, message, fx);
             self.expire(meta, budget, fx);
+        }
+        // The drops may have freed more bytes than were needed, and a classic queue does not keep that room.
+        if self.has_exact_classic_rules(meta) {
+            self.shrink_allowance();
         }
 
         // Publishers resume only well below the limit, so that they are not stopped again at once.
