@@ -208,10 +208,20 @@ impl Probe {
             || condition.cuts.contains(&link)
             || condition.slow_links.contains(&link);
 
-        if is_behind {
+        // Without a subscription the message has no route, and a node that is cut off must not confirm such a message.
+        let key = format!("{NAME}.flood");
+        let floods = is_behind && self.has_route(&key);
+        if floods {
             self.flooded.set(self.flooded.get() + 1);
-            publisher::publish(client, EXCHANGE, &format!("{NAME}.flood"), &Bytes::from(vec![0; FLOOD_BYTES]));
+            publisher::publish(client, EXCHANGE, &key, &Bytes::from(vec![0; FLOOD_BYTES]));
         }
-        is_behind
+        floods
+    }
+
+    /// Whether the probe's node knows a queue for this routing key.
+    fn has_route(&self, key: &str) -> bool {
+        let Some((broker, _)) = self.world.nodes[self.node].borrow().broker() else { return false };
+        let queues = broker.metadata().projections().peek().route("/", EXCHANGE, &[key.as_bytes()], None);
+        !queues.is_empty()
     }
 }
