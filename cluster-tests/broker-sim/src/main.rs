@@ -138,7 +138,8 @@ impl Run {
         let seed = self.seed;
         let seconds = system::now() / 1000;
         let run::Stats { faults, struck, confirmed, probes, excused, filled } = stats;
-        let verdict = violation.as_ref().map_or_else(|| "passed".to_owned(), |violation| format!("FAILED: {violation}"));
+        let verdict =
+            violation.as_ref().map_or_else(|| "passed".to_owned(), |violation| format!("FAILED: {violation}"));
         let struck: String = struck.iter().map(|(fault, count)| format!(" struck.{fault}={count}")).collect();
         let excused: String = excused.iter().map(|(loss, count)| format!(" excused.{loss:?}={count}")).collect();
         let filled: String = filled.iter().map(|buffer| format!(" filled.{buffer}")).collect();
