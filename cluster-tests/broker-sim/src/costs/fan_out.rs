@@ -49,13 +49,14 @@ pub async fn fan_out(world: &World) -> Attempt {
     check("a fan-out to spread leaders sent", spread.sent, 10 * BODY);
     check("a fan-out to spread leaders wrote", spread.written, 12 * BODY);
 
-    // The source of these dead letters sends two bodies to its own followers, and each node stores one for it.
+    // These bodies go to the source, to its two followers, to the leaders and to their other follower. Each copy also has
+    // a head with its death, which is not shared. Each node stores one more body for the source.
     let source =
         Queue::new("source", QueueKind::Quorum, 3).with("x-message-ttl", 0_i64).with("x-dead-letter-exchange", "dead");
     subscribe("dead", 0..QUEUES, &[2]).await?;
     source.declare_at(NEAR).await?;
     let dead = measure(world, ("", "source"), "dead-0").await?;
-    check("a dead letter to many queues sent", dead.sent, (5 + 2) * BODY);
+    check("a dead letter to many queues sent", dead.sent, 5 * BODY + QUEUES as u64 * BYTES_PER_QUEUE);
     check("a dead letter to many queues wrote", dead.written, (12 + 3) * BODY);
 
     subscribe("spread", QUEUES..MANY_QUEUES, &NODES).await?;
