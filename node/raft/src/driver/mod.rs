@@ -109,6 +109,7 @@ impl<M: StateMachine> Driver<M> {
                 disk: Arc::default(),
                 disk_is_slow: false,
                 disk_is_tight: false,
+                connected_since_ms: None,
                 slow_peers: Vec::new(),
                 window_scale: 1,
                 backlog: Meter::new(usize::MAX),
@@ -419,6 +420,7 @@ impl<M: StateMachine> Driver<M> {
     /// A node can be reached again: leaders go on with its members at once.
     pub fn peer_up(&mut self, node: NodeId) {
         self.shared.down.remove(&node);
+        self.shared.connected_since_ms = None;
         self.each(|group, shared| group.node_changed(node, true, shared));
     }
 

@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     pub slow_peers: Vec<NodeId>,
     /// Whether the disk was near the limit of its alarm, or beyond it, at the last tick.
     pub disk_is_tight: bool,
+    /// The time of the first tick after the start, or after a peer was last reached again. `None` until that tick.
+    pub connected_since_ms: Option<u64>,
     /// Multiplies the configured limits on appends in flight and on uncommitted entries.
     pub window_scale: usize,
     /// Bytes that wait for the disk, of all shards.

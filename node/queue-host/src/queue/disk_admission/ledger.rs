@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use smallvec::SmallVec;
 use warren_env::time::Instant;
 use warren_proto::ids::{GroupId, NodeId};
@@ -21,6 +21,10 @@ const WINDOW: Duration = SLOT.saturating_mul(SLOTS as u32);
 const SHORTAGE_LIFETIME: Duration = Duration::from_secs(30);
 /// Bytes are written to a write-ahead log, and again before that log is deleted.
 const WRITES_PER_BYTE: u64 = 2;
+/// Queues take [`Turns`] at a disk that has room for fewer requests than this.
+const SCARCE_REQUESTS: u64 = 8;
+/// A queue keeps its turn for this long after it was held back. Its senders try again sooner, unless they have left.
+const TURN_LIFETIME: Duration = Duration::from_secs(3);
 
 /// Which part of a disk's room messages may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +89,41 @@ struct Unmet {
     at: Instant,
 }
 
+/// Serves the queues that wait for a scarce disk round-robin.
+///
+/// A sender that was just served tries again soonest, and would otherwise win all the room. An outbox frees a message
+/// only once all its targets have it, so the disk would stay full.
+#[derive(Default)]
+struct Turns {
+    waiting: FxHashMap<GroupId, Unmet>,
+    /// The queues that have had their turn in this round.
+    served: FxHashSet<GroupId>,
+}
+
+impl Turns {
+    /// Whether `group` has had its turn, and another queue whose messages fit has not.
+    fn is_owed_to_another(&self, group: GroupId, report: DiskRoom) -> bool {
+        let is_owed = |unmet: &Unmet| !self.served.contains(&unmet.group) && unmet.cost <= unmet.class.room(report);
+        self.served.contains(&group) && self.waiting.values().any(is_owed)
+    }
+
+    fn take(&mut self, group: GroupId) {
+        self.waiting.remove(&group);
+        // A queue's second turn begins the next round.
+        if self.served.contains(&group) {
+            self.served.clear();
+        }
+        self.served.insert(group);
+    }
+
+    fn forget_absent(&mut self, now: Instant) {
+        self.waiting.retain(|_, unmet| now.saturating_duration_since(unmet.at) < TURN_LIFETIME);
+        if self.waiting.is_empty() {
+            *self = Turns::default();
+        }
+    }
+}
+
 /// One node's disk.
 struct Account {
     node: NodeId,
@@ -93,12 +132,37 @@ struct Account {
     spent: [u64; SLOTS],
     /// The shared bodies among them, each with the time of its latest copy.
     bodies: FxHashMap<Body, Instant>,
+    /// The cost of `bodies`.
+    bodies_cost: u64,
     unmet: Option<Unmet>,
+    turns: Turns,
 }
 
 impl Account {
     fn new(node: NodeId, report: DiskRoom) -> Self {
-        Account { node, report, spent: [0; SLOTS], bodies: FxHashMap::default(), unmet: None }
+        let bodies = FxHashMap::default();
+        Account { node, report, spent: [0; SLOTS], bodies, bodies_cost: 0, unmet: None, turns: Turns::default() }
+    }
+
+    /// Whether `need` is further copies of bodies that were just admitted, and small beside them. It then passes even
+    /// though those bodies have used up the room, because later it would have to bring them again.
+    fn follows_its_bodies(&self, need: &Need) -> bool {
+        !need.shared_bodies.is_empty()
+            && need.shared_bodies.iter().all(|body| self.bodies.contains_key(body))
+            && self.spent.iter().sum::<u64>() + self.cost(need) <= self.bodies_cost + self.bodies_cost / 2
+    }
+
+    fn spend(&mut self, need: &Need, now: Instant) {
+        let cost = self.cost(need);
+        self.spent[0] += cost;
+        if !self.turns.waiting.is_empty() {
+            self.turns.take(need.group);
+        }
+        for body in &need.shared_bodies {
+            if self.bodies.insert(*body, now).is_none() {
+                self.bodies_cost += WRITES_PER_BYTE * body.1;
+            }
+        }
     }
 
     fn cost(&self, need: &Need) -> u64 {
@@ -152,27 +216,36 @@ impl Ledger {
         let shares = self.accounts.len().max(2) as u64;
         let mut must_wait = false;
         for account in self.accounts.iter_mut().filter(|account| stores(account.node)) {
+            if account.follows_its_bodies(need) {
+                continue;
+            }
+
             let room = need.class.room(account.report);
             let cost = account.cost(need);
+            let unmet = Unmet { group: need.group, class: need.class, cost, at: now };
             if cost > room {
                 let is_known = account.recent_unmet(now).is_some();
-                account.unmet = Some(Unmet { group: need.group, class: need.class, cost, at: now });
+                account.unmet = Some(unmet);
+                account.turns.waiting.insert(need.group, unmet);
                 return account.shortage(now).filter(|_| !is_known).map_or(Verdict::Wait, Verdict::NewShortage);
             }
 
             // The share is compared with what was spent before, so a message that exceeds the share passes alone.
             let spent: u64 = account.spent.iter().sum();
             let unreported = spent.max(WRITES_PER_BYTE * backlog(account.node));
-            must_wait |= spent > room / shares || unreported > room - cost;
+            let is_paced = spent > room / shares || unreported > room - cost;
+            let is_scarce = cost > room / SCARCE_REQUESTS;
+            if is_scarce && (is_paced || account.turns.is_owed_to_another(need.group, account.report)) {
+                account.turns.waiting.insert(need.group, unmet);
+                must_wait = true;
+            }
+            must_wait |= is_paced;
         }
         if must_wait {
             return Verdict::Wait;
         }
 
-        for account in self.accounts.iter_mut().filter(|account| stores(account.node)) {
-            account.spent[0] += account.cost(need);
-            account.bodies.extend(need.shared_bodies.iter().map(|body| (*body, now)));
-        }
+        self.accounts.iter_mut().filter(|account| stores(account.node)).for_each(|account| account.spend(need, now));
         Verdict::Admitted
     }
 
@@ -195,6 +268,8 @@ impl Ledger {
             account.spent[..passed].fill(0);
             account.bodies.retain(|_, copied_at| now.saturating_duration_since(*copied_at) < WINDOW);
             account.bodies.shrink_to(2 * account.bodies.len());
+            account.bodies_cost = account.bodies.keys().map(|(_, size)| WRITES_PER_BYTE * size).sum();
+            account.turns.forget_absent(now);
         }
     }
 }
@@ -272,6 +347,30 @@ mod tests {
         now += WINDOW;
         ledger.update(&reports(1_000_000));
         assert!(!admits(&mut ledger, &copy, now));
+    }
+
+    #[test]
+    fn the_copies_of_a_body_that_took_the_last_room_follow_it_within_a_bound() {
+        let mut ledger = ledger(2_100_000);
+        let now = Instant::now();
+        let copy = Need { shared_bodies: SmallVec::from_iter([(9, 1_000_000)]), ..need(Class::Publish, 500) };
+        let admitted = (0..2000).take_while(|_| admits(&mut ledger, &copy, now)).count();
+        assert_eq!(admitted, 1000);
+    }
+
+    #[test]
+    fn queues_take_turns_at_room_for_one_message() {
+        let mut ledger = ledger(1000);
+        let mut now = Instant::now();
+        let mut served = [0; 3];
+        for _ in 0..30 {
+            // The first queue always asks first.
+            for (group, count) in (0..).map(GroupId).zip(&mut served) {
+                *count += u32::from(admits(&mut ledger, &Need { group, ..need(Class::Outbox, 900) }, now));
+            }
+            now += WINDOW;
+        }
+        assert!(served.iter().all(|count| (9..=11).contains(count)), "{served:?}");
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! drain the queue. All that a learner receives is a catch-up, however young: a conversion has only just written the
 //! entries that hold an old backlog.
 
-use warren_proto::batch::Batch;
+use warren_proto::batch::{Batch, shared_bodies};
 use warren_proto::peer::{RaftEntry, RaftMessage};
 
 use crate::driver::Driver;
@@ -20,7 +20,8 @@ use crate::meter::Meter;
 const RETRY_TICKS: u64 = 50;
 /// An allowance for the pieces of snapshots that are being staged, which the writer's backlog does not count.
 pub const STAGING_BYTES: usize = 8 << 20;
-/// Committed entries of this age are a catch-up. Younger ones may have been on their way when an alarm was set.
+/// Committed entries of this age are a catch-up. Younger ones may have been on their way when an alarm was set, unless
+/// this node was away when they were appended.
 const CATCH_UP_AGE_MS: u64 = 10_000;
 
 /// Decides which appends a follower drops for want of disk space.
@@ -47,6 +48,7 @@ impl<M: StateMachine> Driver<M> {
 
     pub(in crate::driver) fn tick_disk_space(&mut self) {
         self.shared.disk_is_tight = !self.shared.store.has_room_above_limit(STAGING_BYTES, 0);
+        self.shared.connected_since_ms.get_or_insert(self.shared.now_ms);
     }
 }
 
@@ -63,10 +65,14 @@ impl DiskGuard {
             return true;
         }
 
-        let bytes = size(&append.entries);
-        let committed = append.entries.last().filter(|last| last.index <= append.commit);
-        let batch = committed.and_then(|last| Batch::parse(last.data.clone()).ok());
-        let is_old = batch.is_some_and(|batch| replica.now_ms(shared).saturating_sub(batch.ts_ms()) > CATCH_UP_AGE_MS);
+        let bytes = new_bytes(&append.entries, shared);
+        let mut committed = append.entries.iter().take_while(|entry| entry.index <= append.commit);
+        let batch = committed.find_map(|entry| Batch::parse(entry.data.clone()).ok());
+        // No leader has asked for this node's room while it was away. What was admitted then must not take the space
+        // below the alarm's limit, without which no dead letter or delayed message could leave a full disk.
+        let connected_ms = shared.connected_since_ms.map_or(0, |since| shared.now_ms.saturating_sub(since));
+        let age_ms = batch.map(|batch| replica.now_ms(shared).saturating_sub(batch.ts_ms()));
+        let is_old = age_ms.is_some_and(|age_ms| age_ms > CATCH_UP_AGE_MS.min(connected_ms));
         let is_catch_up = is_old || !is_voter(replica);
         if has_disk_room(replica, bytes, 0, is_catch_up, shared) {
             return false;
@@ -80,8 +86,11 @@ impl DiskGuard {
     }
 }
 
-fn size(entries: &[RaftEntry]) -> usize {
-    entries.iter().map(|entry| entry.data.len()).sum()
+/// The size of the entries, without the shared bodies that the store has already.
+fn new_bytes(entries: &[RaftEntry], shared: &Shared) -> usize {
+    let bodies = entries.iter().flat_map(|entry| shared_bodies(&entry.data));
+    let stored: usize = bodies.filter(|(body, _)| shared.store.has_body(body.key)).map(|(_, place)| place.len()).sum();
+    entries.iter().map(|entry| entry.data.len()).sum::<usize>() - stored
 }
 
 pub(in crate::driver) fn has_room_for_state(
@@ -97,7 +106,7 @@ pub(in crate::driver) fn has_room_to_stage(
     entries: &[RaftEntry],
     shared: &Shared,
 ) -> bool {
-    has_disk_room(replica, size(entries), STAGING_BYTES, true, shared)
+    has_disk_room(replica, new_bytes(entries, shared), STAGING_BYTES, true, shared)
 }
 
 fn has_disk_room(

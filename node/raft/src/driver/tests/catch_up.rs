@@ -276,3 +276,23 @@ fn a_follower_at_its_disk_limit_takes_new_entries_and_no_old_ones() {
     c.nodes[behind].store.set_at_limit(false);
     c.wait_equal();
 }
+
+#[test]
+fn a_follower_at_its_disk_limit_takes_nothing_that_was_appended_during_its_short_restart() {
+    let mut c = Cluster::new(3, 3, 10, plain);
+    let behind = (c.wait_leader() + 1) % 3;
+    churn(&mut c, 20, 0);
+    c.wait_equal();
+    let last_index = c.status(behind).unwrap().last_index;
+
+    c.crash(behind);
+    c.nodes[behind].store.set_at_limit(true);
+    churn(&mut c, 20, 1000);
+    c.run(500);
+    c.start(behind);
+    c.run(5_000);
+    assert_eq!(c.status(behind).unwrap().last_index, last_index);
+
+    c.nodes[behind].store.set_at_limit(false);
+    c.wait_equal();
+}

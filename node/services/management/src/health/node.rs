@@ -134,7 +134,7 @@ fn obstacle(broker: &Broker, outbox: &Stalled) -> Option<String> {
         return Some(route.to_string());
     }
     let target = broker.metadata().queue_of_group(outbox.target?)?;
-    Some(format!("queue {} is full or unavailable", quoted(target.name.as_bytes())))
+    Some(format!("queue {} is full, unavailable or short of disk space", quoted(target.name.as_bytes())))
 }
 
 /// The nodes that have a record in the metadata but no member in its Raft group, which is the state that a forced
