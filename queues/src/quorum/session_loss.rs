@@ -27,6 +27,18 @@ impl Queue {
         self.disconnected_deadline(key).and(self.consumers.get(key)).map(|consumer| consumer.common.id.session)
     }
 
+    /// The sessions that lose messages or their turn at once, if a mirrored queue learns now that `node` is cut off.
+    pub fn holders_cut_off_with(&self, meta: &Meta, node: NodeId) -> Vec<SessionRef> {
+        if !self.has_exact_classic_rules(meta) {
+            return Vec::new();
+        }
+        let holders = self.consumers.iter().filter(|consumer| {
+            let is_active = self.config.single_active && consumer.attached() && !consumer.waiting;
+            consumer.suspected.is_none() && (is_active || !consumer.held.is_empty())
+        });
+        holders.map(|consumer| consumer.common.id.session).filter(|session| session.node == node).collect()
+    }
+
     pub(super) fn session_down(
         &mut self,
         meta: &Meta,

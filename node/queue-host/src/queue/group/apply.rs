@@ -3,7 +3,7 @@
 use warren_proto::batch::Batch;
 use warren_proto::ids::Reference;
 use warren_queues::quorum::{Command, Decoder, Effect, Enqueue, Meta, Operation, Reply, Via};
-use warren_queues::{ConsumerRef, Origin};
+use warren_queues::{ConsumerRef, Origin, SessionLoss};
 use warren_raft::machine::{Applied, GroupCx};
 
 use super::QuorumMachine;
@@ -32,6 +32,9 @@ impl QuorumMachine {
                         Command::Enqueue(enqueue) => origin = self.replica.note_publish(enqueue),
                         Command::Purge | Command::PurgeOnce { .. } => self.outbox_purged(),
                         Command::Timeout(timer) if entry.live => self.replica.note_timeout(*timer),
+                        Command::SessionDown { session, loss: SessionLoss::NoConnection } if entry.live => {
+                            self.replica.note_cut_off(&meta, session.node)
+                        }
                         Command::Remove { consumer: ConsumerRef::Key(key) } if entry.live => {
                             self.replica.note_eviction(*key)
                         }

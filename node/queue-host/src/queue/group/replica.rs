@@ -8,7 +8,7 @@ use warren_proto::ids::{GroupId, NodeId, SessionRef};
 use warren_proto::table::FieldTable;
 use warren_queues::ConsumerKey;
 use warren_queues::outbox::SourceName;
-use warren_queues::quorum::{Effects, Features, Options, PriorityMode, Queue, TimerKey};
+use warren_queues::quorum::{Effects, Features, Meta, Options, PriorityMode, Queue, TimerKey};
 use warren_raft::machine::{GroupCx, Role};
 
 use super::GroupContext;
@@ -148,6 +148,20 @@ impl Replica {
         let evictions = self.context.queue_transport.evictions();
         evictions.add_losses(session.node, Losses { sessions: [session].into(), ..Losses::default() });
         evictions.changed.notify_one();
+    }
+
+    /// Records the sessions of a node that is gone from which a mirrored queue is about to take deliveries or their turn.
+    /// Every member does so, since the leader may be down when that node returns.
+    pub fn note_cut_off(&self, meta: &Meta, node: NodeId) {
+        let transport = &self.context.queue_transport;
+        for session in self.queue.holders_cut_off_with(meta, node).into_iter().filter(|_| node != self.context.me) {
+            if transport.is_up(node) {
+                transport.evictions().add_losses(node, Losses { sessions: [session].into(), ..Losses::default() });
+                transport.evictions().changed.notify_one();
+            } else {
+                transport.evictions().note_loss(session);
+            }
+        }
     }
 
     /// Records that a session loses its deliveries because its `consumer-disconnected-timeout` has passed. The leader
