@@ -203,7 +203,7 @@ impl RocksStore {
     }
 
     /// Deletes the blob files of closed segments that hold no alive entry, whatever the table files hold.
-    fn sweep_blobs(&self) -> Result<(), StoreError> {
+    pub(super) fn sweep_blobs(&self) -> Result<(), StoreError> {
         // Under the writer's lock, the indexes list every entry of the closed segments.
         let mut writer = self.lock_writer()?;
         let retired = self.shared.take_retired(writer.open);

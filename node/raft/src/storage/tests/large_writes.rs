@@ -217,6 +217,7 @@ fn upkeep_frees_a_file_only_behind_another_batch() {
     store.write(&[drop_up_to(G, 1)]).unwrap();
     let freed_at = store.db.latest_sequence_number();
 
-    store.maintain().unwrap();
+    // The other steps of upkeep write batches of their own, which would hide a missing one.
+    store.sweep_blobs().unwrap();
     assert!(blob_bytes(&dir) == 0 && store.db.latest_sequence_number() > freed_at);
 }
