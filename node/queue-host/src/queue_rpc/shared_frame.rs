@@ -122,7 +122,7 @@ impl Builder {
         self.frame.messages.push(message);
     }
 
-    /// Numbers a part, and empties it if it is a repeat or an attached body.
+    /// Numbers a head or body. A part that repeats an earlier part, or that becomes an attached body, is left empty.
     fn add_part(&mut self, part: &mut Bytes, body_id: Option<u64>) {
         let number = self.parts;
         self.parts += 1;

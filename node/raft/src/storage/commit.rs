@@ -4,7 +4,7 @@
 //! The second syncs those files, and then writes and syncs the batch. It needs only the lock of [`Unsynced`], so the log
 //! writer can fill the next batch meanwhile. That batch starts from the indexes that its predecessor will publish.
 //!
-//! Everyone else who writes finishes the unsynced batch first, and so sees a store that agrees with its disk.
+//! Upkeep, repairs and the staging of snapshots first finish the unsynced batch, so their indexes match the disk.
 
 use std::sync::Arc;
 

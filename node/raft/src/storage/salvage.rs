@@ -28,7 +28,7 @@ const ROW_HEADER: usize = 9;
 const MAX_KEY: usize = ENTRY_KEY + 12;
 
 enum Rows {
-    /// With the pointers of its blob lists, and the newest place of each shared body.
+    /// A database, the pointers from the segments' blob lists, and the newest place of each shared body.
     Database(DB, FxHashMap<EntryKey, shared::Pointer>, FxHashMap<BodyKey, Place>),
     /// With the offset and length of each value, by family and key.
     File(File, BTreeMap<(&'static str, Vec<u8>), (u64, usize)>),

@@ -171,7 +171,7 @@ impl BodyReceiver {
         BodyReceiver { received: RecentBodies::new(table_bytes), loans, meter, rebuilt: 0 }
     }
 
-    /// Takes the stream's next frame. Returns it as it was queued at the dialer, or `None` if it only ages the table.
+    /// Puts the bodies back into the stream's next frame. Returns `None` for a frame that only ages the table of bodies.
     /// If the dialer lends bodies to a stream of this node, `borrow` gets that stream and their keys.
     pub(super) async fn restore(
         &mut self,

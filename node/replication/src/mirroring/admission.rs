@@ -82,7 +82,8 @@ impl Copies {
 }
 
 impl Mirroring {
-    /// Decides on the copies that a queue of this node needs on one `side`, with those of its `missing` members.
+    /// Claims room for a queue's copy in the log or the classic store, as `side` says, and for `missing` new members.
+    /// If a node lacks that room, the shortage is written into the queue's record.
     pub(super) async fn admit(&self, queue: &Queue, side: Handover, missing: usize) -> Admission<'_> {
         let Some(size) = self.size_of(queue, side).await else { return Admission::Refused };
         let free = self.room_for(queue.group).await;

@@ -29,7 +29,7 @@ pub(super) const REQUESTS_SOFT_LIMIT: usize = 32;
 const AWAITING_SYNC: usize = 128;
 /// Bytes of messages at which a request is closed. A request goes into one log entry whole.
 pub(super) const REQUEST_BYTES: usize = 512 << 10;
-/// Replaces [`REQUEST_BYTES`] while messages wait for disk space, so that they can use the little room that there is.
+/// Replaces [`REQUEST_BYTES`] while messages wait for disk space. A request is refused whole, so a small one fits sooner.
 const PROBE_BYTES: usize = 64 << 10;
 /// What a publish in flight costs besides its content: it is kept here, and is part of a request.
 pub(super) const PUBLISH_OVERHEAD: usize = size_of::<PendingPublish>() + size_of::<QueuedMessage>();

@@ -160,7 +160,7 @@ impl Reader {
         let Some(file) = open(&path)? else { return Ok(None) };
         let mut reader = Reader { path, file, key: *key, pointer, bytes_read: 0 };
         match read(&mut reader) {
-            // The file has died since it was opened, and another segment is overwriting it.
+            // The blob file became a spare during this read, and a newer segment is overwriting the record.
             Err(StoreError::Corrupt(_)) if matches!(reader.path.try_exists(), Ok(false)) => Ok(None),
             read => read.map(Some),
         }
